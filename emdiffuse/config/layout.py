@@ -63,6 +63,12 @@ def restored_store(results: Path, dataset: str, model: str) -> Path:
     return plan(results, dataset, model).with_name("restored.ome.zarr")
 
 
+def successor(restored: Path) -> Path:
+    """Return the hidden store that is written beside a finished restored volume, in order to replace it."""
+    store = restored.resolve() if restored.is_symlink() else restored
+    return store.with_name(f".{store.name}.next")
+
+
 def comparison(restored: Path) -> Path:
     """Return the file that records how much of the measured detail a restored store has kept."""
     return restored.with_name("kept_detail.npz")
@@ -160,6 +166,11 @@ def report(results: Path) -> Path:
 def benchmarks(results: Path) -> Path:
     """Return the folder with the time and memory of each job, in one subfolder per stage."""
     return results / "benchmarks"
+
+
+def earlier_results(results: Path) -> Path:
+    """Return the folder that keeps the results which an unfinished change replaces."""
+    return results / ".earlier"
 
 
 def receipts(results: Path) -> Path:

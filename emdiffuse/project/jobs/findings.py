@@ -15,6 +15,8 @@ from emdiffuse.models.description import WEIGHTS_FILE, model_provenance
 from emdiffuse.models.importing import is_copy
 from emdiffuse.models.retired import retired_model_in
 from emdiffuse.patches.provenance import matches_settings
+from emdiffuse.restoration.planning.begun import has_finished_result, is_of_this_release
+from emdiffuse.restoration.planning.plan import marker_file, matches_plan, read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.manifest import Manifest, describe_loss
@@ -113,30 +115,25 @@ def unfinished_alignment(quality: Path) -> str | None:
 
 def unusable_plan(file: Path) -> str | None:
     """Return why a restoration must be planned again before its workers can go on."""
-    from emdiffuse.restoration.planning.begun import has_finished_result, is_of_this_release
-    from emdiffuse.restoration.planning.plan import matches_plan, read_plan
-
     plan = read_plan(file)
     if not (is_of_this_release(plan) or has_finished_result(plan)):
         return "it starts afresh, as another release began it"
     if not plan.restored.exists():
         return describe_loss(plan.restored)
-    if not (is_finished(plan.restored) or matches_plan(plan, plan.finest_level)):
+    if not (has_finished_result(plan) or matches_plan(plan, plan.finest_level)):
         return "its planning was interrupted"
     return lost_file(plan.restored)
 
 
-def share_file(plan: Path, rule: str, share: str) -> Path:
-    """Return the file in which a worker of `restore` or `stitch` notes the plan that it has served."""
-    return plan.with_name(f"restored-{share}.done" if rule == "restore" else f"stitched-{share}.done")
+def unfinished_result(store: Path) -> str | None:
+    """Return why a restored volume is not complete: it has lost a file, or is about to be replaced."""
+    return "it is being restored again" if layout.successor(store).exists() else lost_file(store)
 
 
 def has_share(plan: Path, rule: str, share: str) -> bool:
     """Return whether a worker has done its share of the present plan."""
-    from emdiffuse.restoration.planning.plan import read_plan
-
-    with suppress(EmdiffuseError, OSError):
-        return share_file(plan, rule, share).read_bytes().strip() == read_plan(plan).hash.encode()
+    with suppress(EmdiffuseError):
+        return read_plan(plan).is_named_in(marker_file(plan.parent, rule, share))
     return False
 
 
@@ -178,9 +175,6 @@ def is_earlier_decision(file: Path) -> bool:
 
 def is_earlier_plan(file: Path) -> bool:
     """Return whether another release has planned a restoration."""
-    from emdiffuse.restoration.planning.begun import is_of_this_release
-    from emdiffuse.restoration.planning.plan import read_plan
-
     with suppress(EmdiffuseError):
         return not is_of_this_release(read_plan(file))
     return False

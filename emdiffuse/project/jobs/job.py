@@ -23,6 +23,7 @@ class Job:
     * record: the file that identifies the result.
     * outputs: the files that exist once it is done.
     * stores: further ones, which stand for what may be deleted until later work needs it.
+    * side_files: the files and folders that may belong to it too, such as figures.
 
     What decides the result:
 
@@ -41,6 +42,7 @@ class Job:
     What only the files can tell:
 
     * change: returns what else has changed since its result was made, such as its raw data.
+    * has_data_of: whether its raw data are those of a result, given where the files of that are kept.
     * damage: returns what its result has lost.
     * is_outdated: whether new work must not rest on its result, as on a retired model.
     * is_final: whether its result must stay, because its raw data are lost.
@@ -58,6 +60,7 @@ class Job:
     record: Path
     outputs: Sequence[Path] = ()
     stores: Sequence[Path] = ()
+    side_files: Sequence[Path] = ()
     settings: Settings = field(default_factory=dict)
     asked: Settings = field(default_factory=dict)
     limits: Sequence[str] = ()
@@ -67,6 +70,7 @@ class Job:
     follows: Sequence[str] = ()
     renews: Sequence[str] = ()
     change: Callable[[], str | None] = lambda: None
+    has_data_of: Callable[[Callable[[Path], Path]], bool] = lambda copy_of: True
     damage: Callable[[], str | None] = lambda: None
     is_outdated: Callable[[], bool] = lambda: False
     is_final: Callable[[], bool] = lambda: False

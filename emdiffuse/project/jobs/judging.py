@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from emdiffuse.project.jobs.adoption import Adoption
+from emdiffuse.project.jobs.earlier import EarlierResult
 from emdiffuse.project.jobs.job import Job, different_keys
 from emdiffuse.project.jobs.listing import JobList
 from emdiffuse.project.jobs.receipts import Receipt, fingerprint, read_receipt, receipt_file
@@ -38,9 +39,7 @@ def why_stale(job: Job, receipt: Receipt | None) -> str | None:
     """Return why a job is not current, whatever the jobs before it do; None if it is."""
     if receipt is None:
         return NEW
-    files = {key: checksum for key, checksum in job.files().items() if checksum is not None}
-    keys = _edited_keys(job, receipt) + [key for key in files if files[key] != receipt.files.get(key, "")]
-    if keys:
+    if keys := _changed_keys(job, receipt):
         more = " and more" if keys[MAX_NAMED_KEYS:] else ""
         return f"{', '.join(keys[:MAX_NAMED_KEYS])}{more} changed"
     if cause := job.change() or (None if job.is_repeatable else _loss(job, job.results)):
@@ -49,6 +48,12 @@ def why_stale(job: Job, receipt: Receipt | None) -> str | None:
     if found == receipt.result or (job.is_repeatable and (found is None or _loss(job, ()))):
         return None
     return f"{job.record} was replaced" if found else f"{job.record} is damaged or incomplete"
+
+
+def _changed_keys(job: Job, receipt: Receipt) -> list[str]:
+    """Return the keys whose settings or files differ from those of a receipt."""
+    files = {key: checksum for key, checksum in job.files().items() if checksum is not None}
+    return _edited_keys(job, receipt) + [key for key in files if files[key] != receipt.files.get(key, "")]
 
 
 def _edited_keys(job: Job, receipt: Receipt) -> list[str]:
@@ -97,7 +102,10 @@ class Judge:
         self._stored = cache(lambda name: read_receipt(receipt_file(jobs.results, name)))
         self._adoption = Adoption(jobs, self._receipt)
         self.receipt = cache(self._receipt)
-        self._why_stale = cache(lambda name: why_stale(jobs[name], self.receipt(name)))
+        self._undone = cache(self._earlier_receipt)
+        self._why_stale = cache(
+            lambda name: None if self._undone(name) else why_stale(jobs[name], self.receipt(name))
+        )
         self._renewed: set[str] = set()
         self.change = cache(self._change)
         while outdated := self._outdated() - self._renewed:
@@ -178,7 +186,35 @@ class Judge:
         if name in self._given:
             found = fingerprint(job.rule, job.record) or ""
             return Receipt(__version__, {}, {}, {}, {}, found, found)
-        return self._stored(name) or self._adoption.receipt(name)
+        return self._undone(name) or self._stored(name) or self._adoption.receipt(name)
+
+    def undone(self) -> list[EarlierResult]:
+        """Return the earlier results that count as current, because a change was undone."""
+        return [EarlierResult(self.jobs, job) for name, job in self.jobs.items() if self._undone(name)]
+
+    def _earlier_receipt(self, name: str) -> Receipt | None:
+        """Return the receipt of a job's earlier result, if that is current and the present one is not."""
+        job = self.jobs[name]
+        earlier = EarlierResult(self.jobs, job)
+        if name in self._given or not earlier.receipt or not self._has_inputs(job, earlier.receipt):
+            return None
+        present = self._stored(name)
+        if present and self._has_inputs(job, present) and not why_stale(job, present):
+            return None
+        is_current = not _changed_keys(job, earlier.receipt) and job.has_data_of(earlier.copy_of)
+        return earlier.receipt if is_current else None
+
+    def _has_inputs(self, job: Job, receipt: Receipt) -> bool:
+        names = receipt.inputs.keys() & {*job.needs, *job.follows}
+        return all(self.token(name) == receipt.inputs[name] for name in names)
+
+    def is_worth_keeping(self, job: Job) -> bool:
+        """Return whether the present result of a job would be current again if a change were undone."""
+        receipt = self._stored(job.id)
+        found = fingerprint(job.rule, job.record)
+        if receipt is None or not (found == receipt.result or (found is None and job.is_repeatable)):
+            return False
+        return bool(_changed_keys(job, receipt)) or not (found and _loss(job, job.outputs))
 
     def _change(self, name: str) -> Cause | None:
         """Return why the result of a job may come to differ from the stored one."""

@@ -8,6 +8,7 @@ from emdiffuse.config import Restoration, layout
 from emdiffuse.config.shipped import retired_model_named
 from emdiffuse.config.sources import parse_source
 from emdiffuse.evaluation.provenance import needs_check, needs_excerpt
+from emdiffuse.models.backups import MODEL_FILES, backup_folder
 from emdiffuse.models.retired import retired_models_behind
 from emdiffuse.project.completion import Project
 from emdiffuse.project.export_names import pretrained_labels
@@ -17,8 +18,10 @@ from emdiffuse.project.jobs.job import Command, Job, Settings
 from emdiffuse.project.patch_settings import model_with_patch_settings
 from emdiffuse.project.running.data.keeping import RawData
 from emdiffuse.project.running.data.remaking import StoreDependencies
+from emdiffuse.restoration.planning.plan import marker_file
 from emdiffuse.runtime.files.manifest import Manifest, describe_loss
 from emdiffuse.stores.metadata import is_finished
+from emdiffuse.training.provenance import UNFINISHED_MARKER
 from emdiffuse.writers.export_record import planned_export
 
 
@@ -97,6 +100,7 @@ class _Stages:
 
         quality = layout.alignment_quality(self.results, name)
         figure = quality.with_suffix(".png")
+        transforms = quality.with_name(f"{name}.transforms.json")
         instrument = _option("instrument", dataset.instrument)
         moving = _words("move-slices", acquired, registered, *settings)
         yield aligning(
@@ -105,6 +109,11 @@ class _Stages:
             record=registered,
             outputs=[quality, figure],
             stores=[registered],
+            side_files=[
+                transforms,
+                transforms.with_suffix(".meshes.zarr"),
+                *figure.with_suffix("").glob("*.png"),
+            ],
             change=partial(findings.unfinished_alignment, quality),
             damage=partial(self._repairable_loss, registered),
             parts={
@@ -140,7 +149,9 @@ class _Stages:
             return converting(
                 "acquire",
                 command=["acquire", *["--survey"] * self.project.has_slices(name), *arguments],
+                side_files=[layout.metadata_copy(self.results, acquired.parent) / "zarr.json"],
                 change=partial(self.raw.change, name),
+                has_data_of=partial(self.raw.is_as_converted, name),
                 is_final=partial(self.raw.is_final, name),
                 parts={"convert": _shared(["acquire", *arguments])},
             )
@@ -173,6 +184,7 @@ class _Stages:
         folder = layout.model(self.run, name)
         description = folder / "model.json"
         files = [folder / "model.safetensors", description]
+        side_files = [parent / file for parent in (folder, backup_folder(folder)) for file in MODEL_FILES]
         if weights := model.weights:
             yield Job(
                 "import_weights",
@@ -180,6 +192,7 @@ class _Stages:
                 _words("import-weights", "--task", model.task, "--out", folder, "--", weights),
                 record=description,
                 stores=files,
+                side_files=side_files,
                 files=self._files(None, weights=weights),
                 damage=partial(findings.lost_weights, folder),
                 is_outdated=partial(findings.is_superseded_copy, folder, weights),
@@ -201,6 +214,7 @@ class _Stages:
             _words("train", "--settings", settings, "--", patches.record, name, folder.parent),
             record=description,
             outputs=[*files, folder / "metrics.json"],
+            side_files=[*side_files, layout.training_run(self.run, name) / UNFINISHED_MARKER],
             limits=keys.TRAINING_LIMITS,
             files=self._files(None, init_from=None if entry else start, plugins=findings.code_of(model)),
             needs=[patches.id, *starts],
@@ -281,6 +295,7 @@ class _Stages:
             ),
             record=plan,
             outputs=[plan],
+            side_files=[plan.with_suffix(".tissue.npz")],
             files=self._files(item.dataset, tissue_mask=mask),
             needs=[*inputs, *decided, *([f"calibrate/{item.key}"] if calibration else [])],
             renews=[*models, *decided, *checked],
@@ -290,17 +305,18 @@ class _Stages:
         )
 
         def worker(rule: str, share: str) -> Command:
-            return _words(rule, plan, "--worker", share, "--done", findings.share_file(plan, rule, share))
+            return _words(rule, plan, "--worker", share, "--done", marker_file(plan.parent, rule, share))
 
         yield of_item(
             "pyramid",
             command=_words("pyramid", plan),
             record=restored,
             outputs=[restored],
+            side_files=[layout.comparison(restored.parent)],
             needs=[f"plan/{item.key}"],
             reads=inputs,
             renews=[f"plan/{item.key}"],
-            damage=partial(findings.lost_file, restored.parent),
+            damage=partial(findings.unfinished_result, restored.parent),
             parts={rule: partial(worker, rule) for rule in ("restore", "stitch")},
             has_share=partial(findings.has_share, plan),
         )
@@ -319,6 +335,7 @@ class _Stages:
                 command=_words("check-dataset", source, model, check, *options),
                 record=check,
                 outputs=[check],
+                side_files=[check.with_suffix(".png")],
                 files=self._files(item.dataset, tissue_mask=mask),
                 needs=[*inputs, *decided],
                 renews=models,
@@ -426,6 +443,7 @@ class _Stages:
             ),
             record=numbers,
             outputs=[report, report.with_suffix(".csv"), numbers],
+            side_files=pages,
             needs=[
                 job.id for job in jobs if job.rule in ("pyramid", "evaluate", "check") or job.id in trained
             ],

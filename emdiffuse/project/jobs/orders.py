@@ -17,6 +17,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from emdiffuse.config import layout
 from emdiffuse.project.jobs.receipts import Receipt, fingerprint
 from emdiffuse.project.rules import HASHED_RULES
 from emdiffuse.runtime.errors import StoreError
@@ -128,7 +129,11 @@ def begin_job(marker: Path) -> bool:
         write_atomically(marker, BLOCKED)
         return False
     results = [Path(name) for name in order.results]
-    if order.purpose == "follow" and order.has_same_inputs() and all(file.exists() for file in results):
+    is_begun_anew = (
+        order.record.endswith("zarr.json") and layout.successor(Path(order.record).parent).exists()
+    )
+    is_whole = all(map(Path.exists, results)) and not is_begun_anew
+    if order.purpose == "follow" and order.has_same_inputs() and is_whole:
         logger.info("its inputs are as they were; nothing to do")
         write_atomically(marker, order.earlier["token"])
         return False

@@ -10,7 +10,7 @@ import os
 import tempfile
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -109,22 +109,42 @@ class Agenda:
 
     @cached_property
     def judge(self) -> Judge:
-        """The judge of all jobs. A real run first adopts the finished work that has no receipts."""
+        """The judge of all jobs. A real run first undoes changes, and adopts work that has no receipts."""
         from emdiffuse.project.jobs.judging import Judge
+        from emdiffuse.project.running.undoing import put_results_back
 
         if self.awaited_files:
             self.run.raw.forget()
         forced = {name: rules for name, job in self.jobs.items() if (rules := self._forced_rules(job))}
-        if self.invocation.changes_results:
-            with suppress(ConfigError, OSError):  # that matters only if there is work to do
-                hold_lock(Path.cwd())
-                for name in filter(self.run.raw.is_final, self.run.raw.names):
-                    self.run.raw[name].restore_metadata()
-        judge = Judge(self.jobs, forced, self._given)
+        new_judge = partial(Judge, self.jobs, forced, self._given)
+        if not self.invocation.changes_results:
+            return new_judge()
+        with suppress(ConfigError, OSError):  # that matters only if there is work to do
+            hold_lock(Path.cwd())
+            for name in filter(self.run.raw.is_final, self.run.raw.names):
+                self.run.raw[name].restore_metadata()
+            judge = new_judge()
+            if put_results_back(self.run, judge):
+                judge = new_judge()
+            return new_judge() if judge.save_adopted() else judge
+        return new_judge()
+
+    def keep_results(self, jobs: Iterable[ScheduledJob]) -> None:
+        """Keep the present results of some jobs that are about to run, so that a change can be undone."""
+        from emdiffuse.project.running.undoing import keep_results
+
+        due = dict.fromkeys(self._job_of[job] for job in jobs)
+        keep_results(self.judge, (job for job in due if self._causes[job.id].purpose != "replace"))
+
+    def release_results(self) -> None:
+        """Delete the earlier results at the end of a run, if the change that replaces them is complete."""
+        from emdiffuse.project.running.undoing import release_results
+
+        # The report also waits for new specimens, which may never succeed.
+        jobs = (job for job in self.run.unfinished_jobs if (job.rule, job.state) != ("report", "waiting"))
         with suppress(ConfigError, OSError):
-            if self.invocation.changes_results and hold_lock(Path.cwd()) and judge.save_adopted():
-                return Judge(self.jobs, forced, self._given)
-        return judge
+            if layout.earlier_results(self.run.results).exists() and hold_lock(Path.cwd()):
+                release_results(self.jobs, (self._job_of[job] for job in jobs))
 
     def _forced_rules(self, job: Job) -> list[str]:
         """Return which of the rules of a job and its workers are forced. A graph shows all jobs."""

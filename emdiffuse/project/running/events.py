@@ -390,6 +390,8 @@ class MainProcessListener(EventListener):
         if not self.invocation.is_dry_run:
             print_unlisted(run.config, run.folder)
         has_failed = self._conclude() if self._has_started and run.jobs else False
+        if self.invocation.changes_results:
+            self.agenda.release_results()
         print_lines(self._outlook)
         print_retired_work(run.config, run.folder, self.invocation.targets)
         # Fail if new raw files were left out: a warning would go unread in the log of an unattended run.
@@ -474,6 +476,7 @@ class MainProcessListener(EventListener):
         self.invocation.snapshot.save()
         if not jobs:
             return
+        self.agenda.keep_results(jobs)
         self.agenda.write_orders(jobs)
         if forced:
             self._discard_forced_work(forced)

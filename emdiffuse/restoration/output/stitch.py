@@ -5,7 +5,7 @@
 * A finished worker leaves a marker file. If a shard is missing or damaged, the marker files of the stage that
   wrote it are removed, so that the next run recomputes the shard.
 * The pyramid stage adds the few coarsest levels, and writes the volume's ``zarr.json`` last; without it the
-  volume is unfinished.
+  volume is unfinished. Only then does it replace an earlier result.
 
 The layer ``empty`` has one uint8 per *block* of `empty.BIN_SIZE` input pixels: 255 if the block is empty and
 0 if it is structured. A *part* is the box of the volume that one shard of this layer covers. Its *summary* is
@@ -36,6 +36,7 @@ from emdiffuse.restoration.planning.plan import (
     restored_origin,
     restored_voxel_size,
 )
+from emdiffuse.restoration.planning.successor import exchange_with_result
 from emdiffuse.runtime.errors import DamagedChunkError, StoreError
 from emdiffuse.runtime.files.atomic import atomic_file, write_json
 from emdiffuse.runtime.files.moving import discard, remove
@@ -162,6 +163,8 @@ def pyramid(plan: Plan, description: str = "") -> None:
     if len(images) == 1:
         ome |= _display_metadata(plan, "restored", pyramids["restored"].levels[0])
     write_group(plan.restored, {"ome": ome, "emdiffuse": restored_metadata.as_json()}, plan.require_current)
+    if plan.has_successor:
+        exchange_with_result(plan)
 
 
 def _temporary_files(store: Path) -> list[Path]:

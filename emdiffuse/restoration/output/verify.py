@@ -7,6 +7,7 @@ groups.
 
 from pathlib import Path
 
+from emdiffuse.config import layout
 from emdiffuse.restoration.planning.plan import create_output, read_plan
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import mark_unfinished
@@ -18,6 +19,8 @@ PLAN_FILE = "plan.json"
 
 def find_plan_file(path: Path) -> Path | None:
     """Return the ``plan.json`` that a path names, contains or lies beside; None if there is none."""
+    if path.name and layout.successor(path).exists():  # the plan is no longer that of this store
+        return None
     for folder in (path, path.parent):
         if (folder / PLAN_FILE).is_file():
             return folder / PLAN_FILE

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import numpy as np
 
 from emdiffuse.restoration.planning.plan import Plan, kept_slabs
+from emdiffuse.restoration.planning.successor import begin_successor
 from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.stores.array import Array, slab_depth
@@ -70,7 +71,10 @@ def discard_chunks(plan: Plan, stage: str = "restore") -> None:
     """Remove the voxels that a stage writes, and later ones; what users have added stays.
 
     `pyramid` builds the coarser levels itself if they are missing, so it needs no `stitch` workers for that.
+    If all voxels are to be computed again, a finished result keeps them, and gets an empty successor.
     """
+    if stage == "restore":
+        begin_successor(plan)
     discard_provenance(plan.restored / "zarr.json")
     # Zarr keeps the voxels of an array in its folder "c".
     folders = [level / "c" for level in _coarse_levels(plan)]

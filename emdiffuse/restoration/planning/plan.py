@@ -33,7 +33,7 @@ from typing import Annotated, Any, Literal, cast
 import numpy as np
 from pydantic import Field
 
-from emdiffuse.config import MINIMUM_FACTOR, Sampler, Tiling
+from emdiffuse.config import MINIMUM_FACTOR, Sampler, Tiling, layout
 from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.tasks import Scale
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
@@ -281,9 +281,19 @@ class Plan(Record, HasSteps):
         return self.work / "strips"
 
     @property
-    def restored(self) -> Path:
-        """Path of the restored volume."""
+    def result(self) -> Path:
+        """Path of the restored volume, which may still be that of an earlier plan."""
         return self.folder / "restored.ome.zarr"
+
+    @property
+    def has_successor(self) -> bool:
+        """Whether an earlier result waits to be replaced; see `successor`."""
+        return layout.successor(self.result).exists()
+
+    @property
+    def restored(self) -> Path:
+        """Path of the store that the workers fill: the result or its successor."""
+        return layout.successor(self.result) if self.has_successor else self.result
 
     @property
     def finest_level(self) -> Path:
@@ -318,22 +328,22 @@ class Plan(Record, HasSteps):
 
     def finished_workers(self, stage: str, workers: int) -> list[int]:
         """Return those of a stage's `workers`, counted from 1, whose marker file belongs to this plan."""
-        numbers = []
-        for number in range(1, workers + 1):
-            marker = self.folder / MARKER_PATTERNS[stage].replace("*", f"{number}-of-{workers}")
-            with suppress(OSError):
-                if marker.read_bytes().strip() == self.hash.encode():
-                    numbers.append(number)
-        return numbers
+        numbers = range(1, workers + 1)
+        return [n for n in numbers if self.is_named_in(marker_file(self.folder, stage, f"{n}-of-{workers}"))]
+
+    def is_named_in(self, marker: Path) -> bool:
+        """Return whether a marker file exists and belongs to this plan."""
+        with suppress(OSError):
+            return marker.read_bytes().strip() == self.hash.encode()
+        return False
 
     def remove_markers(self, stage: str) -> None:
         """Remove the marker files of a stage, so that its workers check their work at the next start."""
         # Remove the markers that are still being written first, so that none is renamed into place later.
-        for pattern in (
-            f".{MARKER_PATTERNS[stage]}.partial-*",
-            MARKER_PATTERNS[stage],
-        ):
-            for marker in self.folder.glob(pattern):
+        for marker in self.folder.glob(f".{MARKER_PATTERNS[stage]}.partial-*"):
+            marker.unlink(missing_ok=True)
+        for marker in self.folder.glob(MARKER_PATTERNS[stage]):
+            if self.is_named_in(marker) or not self.has_successor:  # an earlier result keeps its own
                 marker.unlink(missing_ok=True)
 
 
@@ -344,6 +354,11 @@ def with_matched_ranges(volume: Volume) -> Volume:
         return volume
     intensity = measured.with_ranges(np.array(measured.matched))
     return replace(volume, facts=volume.facts.but(intensity=intensity))
+
+
+def marker_file(folder: Path, stage: str, share: str) -> Path:
+    """Return the file in which the worker of a share, such as "1-of-4", notes the plan that it has served."""
+    return folder / MARKER_PATTERNS[stage].replace("*", share)
 
 
 def work_folder(folder: Path, plan_hash: str) -> Path:

@@ -1,4 +1,6 @@
-"""Prepare an existing restored volume for a new plan, in place, and keep the slabs that would not change.
+"""Prepare an existing restored volume for a new plan, and keep the slabs that would not change.
+
+A finished result is left alone, and its `successor` is prepared instead.
 
 A *slab* is a layer of shards along z. Its *digest* is a hash of all that its voxels depend on
 (`dependencies`), and is recorded in level 0 of the image ``restored``. Each array also records the *hash* of
@@ -16,7 +18,7 @@ state. So a kill is harmless after any of these steps:
 import shutil
 from collections.abc import Collection
 from contextlib import suppress
-from functools import partial
+from dataclasses import replace
 from math import ceil
 from pathlib import Path
 
@@ -30,36 +32,38 @@ from emdiffuse.restoration.planning.plan import (
     create_output,
     matches_plan,
     pyramid_voxel_size,
-    restored_origin,
-    restored_voxel_size,
     work_folder,
 )
+from emdiffuse.restoration.planning.successor import (
+    begin_successor,
+    describe_replacement,
+    discard_needless_successor,
+    footprint_of,
+)
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.additions import MANIFEST, ImageGrid, read_grid
+from emdiffuse.runtime.files.additions import MANIFEST, read_grid
 from emdiffuse.runtime.files.atomic import write_atomically, write_json
 from emdiffuse.runtime.files.manifest import Manifest, manifest_text, write_manifest
 from emdiffuse.runtime.files.moving import move
 from emdiffuse.runtime.files.outputs import prepare_output_folder
-from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
+from emdiffuse.runtime.files.replacing import prepare_replacement, require_replaceable
 from emdiffuse.runtime.files.shards import lost_files
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, slab_depth
 from emdiffuse.stores.digests import UNKNOWN_DIGEST, Digests, read_digests, write_digests
 from emdiffuse.stores.facts import EMPTY_LAYER
-from emdiffuse.stores.metadata import read_metadata
+from emdiffuse.stores.metadata import is_finished, read_metadata
 from emdiffuse.stores.provenance import (
     backup_path,
     discard_provenance,
     metadata_file,
     read_provenance,
-    reusable_store,
 )
 from emdiffuse.stores.pyramid import level_scales
 from emdiffuse.stores.verification import first_damaged_shard
 from emdiffuse.stores.volume import Volume
 from emdiffuse.writers.footprints import Footprint
-from emdiffuse.writers.same_input import has_same_input
 
 
 def renew_store(plan: Plan, volume: Volume, continues: bool) -> None:
@@ -68,6 +72,7 @@ def renew_store(plan: Plan, volume: Volume, continues: bool) -> None:
     Unless the plan `continues` a stored one, shards with its hash are kept only if they are a finished
     result, or if this release has computed them.
     """
+    discard_needless_successor(plan)
     _repair_finished_store(plan, volume)
     input_digests = read_digests(volume.array.path)
     pixels = input_digests.input_slice_digests if input_digests else ()
@@ -75,7 +80,7 @@ def renew_store(plan: Plan, volume: Volume, continues: bool) -> None:
     earlier = read_digests(plan.finest_level)
     # The footprints tell whether the tissue lies at the same position in the old and the new result.
     old_footprint = Footprint.of_folder(plan.restored)
-    new_footprint = Footprint.from_metadata(plan.facts.as_json() | {"missing": plan.missing}, pixels)
+    new_footprint = footprint_of(plan, volume)
 
     # A store that already belongs to this plan is resumed.
     has_hash = all(matches_plan(plan, plan.restored / name / "0") for name in plan.outputs)
@@ -91,28 +96,18 @@ def renew_store(plan: Plan, volume: Volume, continues: bool) -> None:
         return
 
     # Check that the earlier result may be replaced.
-    inputs = (plan.input, plan.model)
-    grid = ImageGrid(plan.shape, restored_voxel_size(plan, volume), restored_origin(plan, volume))
-    earlier_grid = read_grid(plan.restored)
-    if earlier_grid is not None and grid.continues(earlier_grid):
-        grid = earlier_grid  # what users have added still lies on the same voxels
     unchanged = _unchanged_slabs(earlier, digests)
-    # The old result is deleted before the new one exists. If the raw files are gone, it may be the last copy
-    # of its slices, so the input is then decoded to make sure that it is intact.
-    may_be_last_copy = not unchanged and plan.finest_level.exists() and has_lost_sources(volume.facts.sources)
-    loss = first_damaged_shard(volume.array, decode=may_be_last_copy)
-    nodes = _nodes_of(plan)
-    successor = Replacement(
-        is_folder=True,
-        inputs=inputs,
-        loss=loss,
-        grid=grid,
-        nodes=nodes,
-        tissue=new_footprint,
-        has_input_of=partial(has_same_input, image=volume.path),
-        is_intermediate=reusable_store(plan.restored) is None,
-    )
-    prepare_replacement(plan.restored, successor)
+    is_spared = plan.has_successor or is_finished(plan.result)
+    # An unfinished result is cleared at once. If the raw files are gone, it may be the last copy of its
+    # slices, so the input is then decoded to make sure that it is intact.
+    is_cleared = not (is_spared or unchanged) and plan.finest_level.exists()
+    loss = first_damaged_shard(volume.array, decode=is_cleared and has_lost_sources(volume.facts.sources))
+    replacement = replace(describe_replacement(plan, volume), loss=loss)
+    if is_spared:
+        require_replaceable(plan.result, replacement)
+        begin_successor(plan)
+    else:
+        prepare_replacement(plan.result, replacement)
     if not plan.restored.exists():  # it was set aside
         earlier = None
         unchanged = set()
@@ -123,11 +118,11 @@ def renew_store(plan: Plan, volume: Volume, continues: bool) -> None:
     earlier_hash = _stored_hash(plan.finest_level)
     _remove_hash(plan.finest_level)
     kept = _release_arrays(plan, unchanged, digests.depth) if unchanged else []
-    if grid is earlier_grid:
+    if replacement.grid == read_grid(plan.restored):
         kept += _grid_files(plan)
     _mark_unfinished(plan)
-    prepare_output_folder(plan.restored, inputs, grid, kept)
-    _list_in_manifest(plan, nodes)
+    prepare_output_folder(plan.restored, replacement.inputs, replacement.grid, kept)
+    _list_in_manifest(plan, replacement.nodes)
     _renew_work_folder(plan, earlier_hash, unchanged)
     for stage in MARKER_PATTERNS:
         plan.remove_markers(stage)
@@ -141,14 +136,6 @@ def renew_store(plan: Plan, volume: Volume, continues: bool) -> None:
     create_output(plan, "restored", volume.array.dtype, digests)
     if earlier is not None or earlier_hash is not None:
         logger.info("%s: %s", plan.restored, _describe_kept(earlier, digests, len(finished), volume))
-
-
-def _nodes_of(plan: Plan) -> list[str]:
-    """Return the relative paths of the groups and arrays that a plan writes."""
-    level_count = len(level_scales(plan.shape, pyramid_voxel_size(plan)))
-    levels = [f"{name}/{number}" for name in plan.outputs for number in range(level_count)]
-    layer = [] if plan.sampler.empty == "restore" else [EMPTY_LAYER, f"{EMPTY_LAYER}/0"]
-    return [*plan.outputs, *levels, *layer]
 
 
 def _list_in_manifest(plan: Plan, nodes: Collection[str]) -> None:

@@ -73,7 +73,8 @@ def restore(
     ):
         if provenance and model_provenance(str(folder)).hash != provenance.hash:
             raise StoreError(f"{folder}: changed since the plan was made; run the stage `plan` again")
-    remove_until_rewritten(layout.comparison(plan.restored))  # new voxels may differ under the same hash
+    if not plan.has_successor:  # new voxels may differ under the same hash
+        remove_until_rewritten(layout.comparison(plan.result))
     engine = Engine(partial(_load_model, model or plan.model, device, precision, compilation), batch)
     _Worker(plan, volume, engine, worker, workers, processes).run(reuse or {})
     plan.mark_done(done)

@@ -133,6 +133,13 @@ def _temporary_sibling(path: Path) -> Iterator[Path]:
             _discard(temporary)
 
 
+def discard_folder(folder: Path) -> None:
+    """Remove a folder all at once, if it exists. What a kill leaves of it is removed with other leftovers."""
+    if folder.exists():
+        with _temporary_sibling(folder) as trash:
+            move(folder, trash, output=folder)
+
+
 def _discard(path: Path) -> None:
     """Remove a path if that is possible, even if the process is asked to stop meanwhile."""
     with contextlib.suppress(OSError):

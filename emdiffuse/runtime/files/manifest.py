@@ -89,6 +89,11 @@ class Manifest:
         return self._checksum != NO_CHECKSUM
 
     @property
+    def is_sealed(self) -> bool:
+        """Whether the manifest of a folder has the checksums of its files."""
+        return bool(self._file_checksums)
+
+    @property
     def history(self) -> str:
         """The part of its metadata that says how it was made."""
         if not self.path.is_dir():

@@ -6,6 +6,7 @@ fails with an error, and so no job that depends on it does anything.
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
@@ -79,6 +80,16 @@ class RawData:
         """Return how the raw files differ from those of the last conversion, if they may be converted."""
         raw = self[name]
         return None if raw.refusal else raw.change()
+
+    def is_as_converted(self, name: str, copy_of: Callable[[Path], Path]) -> bool:
+        """Return whether the raw files are those of an earlier conversion, whose files are kept as copies."""
+        raw = self[name]
+        metadata_copy = layout.metadata_copy(self.results, raw.store)
+        store = copy_of(raw.store if copy_of(raw.store).exists() else metadata_copy)
+        with suppress(EmdiffuseError, OSError):
+            files = None if raw.loss else raw.state()
+            return files is not None and files.change(store) is None
+        return False
 
     @cached_property
     def last_files(self) -> dict[str, str]:

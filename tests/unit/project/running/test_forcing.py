@@ -4,14 +4,16 @@ import shutil
 from pathlib import Path
 
 import pytest
-from every_rule import configured, job, model, output, registered
+from every_rule import RESTORED, configured, job, model, output, registered
 
 from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.models.backups import backup_folder
 from emdiffuse.project.running.forcing import discard_forced, require_remakable
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.provenance import backup_path
 
 pytestmark = pytest.mark.usefixtures("copied_project")
@@ -33,7 +35,14 @@ def discarded(*forced, remote=None):
         dataset = config.datasets[remote].but(source="https://example.invalid/a.zarr")
         config = config.but(datasets=config.datasets | {remote: dataset})
     assert discard_forced([job(name) for name in forced], config, Path()) == []
-    return {name for name in JOBS if not all(Path(file).exists() for file in job(name).outputs)}
+    lost = {name for name in JOBS if not all(Path(file).exists() for file in job(name).outputs)}
+    return lost | {
+        f"pyramid {name}" for name in RESTORED if layout.successor(output(f"pyramid {name}").parent).exists()
+    }
+
+
+def plan_of(name):
+    return read_plan(output(f"plan {name}"))
 
 
 def restoration(name):
@@ -41,7 +50,7 @@ def restoration(name):
 
 
 def has_voxels(name):
-    return (output(f"pyramid {name}").parent / "restored/0/c").exists()
+    return (plan_of(name).finest_level / "c").exists()
 
 
 def test_forced_jobs_discard_only_their_own_records():
@@ -79,6 +88,7 @@ def test_forced_restoration_discards_all_that_was_made_from_its_voxels():
     later = {"calibrate a/m", "evaluate thin/m", *restoration("a/m")}
     assert discarded("restore thin/m") == restoration("thin/m") | later
     assert [has_voxels(name) for name in ("thin/m", "a/m", "a/n")] == [False, False, True]
+    assert output("pyramid thin/m").exists() and not Manifest(output("pyramid thin/m").parent).missing()
 
 
 @pytest.mark.parametrize("name", ["best/m.json", "thin/plan.json"])

@@ -14,7 +14,7 @@ import zarr
 from helpers import write_volume
 from restoring import content, cut, settings
 
-from emdiffuse.config import Restoration
+from emdiffuse.config import Restoration, layout
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning import dependencies
 from emdiffuse.restoration.planning.plan import kept_slabs
@@ -24,6 +24,7 @@ from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.journal import NO_JOURNAL
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.digests import DIGESTS_ATTRIBUTE, read_digests, record_pixel_digests
+from emdiffuse.stores.provenance import mark_unfinished
 
 SLICES = 28
 FACTOR = 16
@@ -31,6 +32,7 @@ FACTOR = 16
 SLABS = range(7)
 INPUT = Path("a.ome.zarr")
 STORE = Path("result/restored.ome.zarr")
+SUCCESSOR = layout.successor(STORE)
 OUTPUTS = ("restored", "uncertainty")
 
 
@@ -54,7 +56,8 @@ def slabs_in(folder):
 
 def written(level):
     """Return the slabs of a level that exist, which must be the same in both outputs."""
-    first, second = (slabs_in(STORE / name / str(level) / "c") for name in OUTPUTS)
+    store = SUCCESSOR if SUCCESSOR.exists() else STORE
+    first, second = (slabs_in(store / name / str(level) / "c") for name in OUTPUTS)
     assert first == second
     return first
 
@@ -102,17 +105,19 @@ def add_labels():
 def test_slabs_away_from_a_change_are_kept_in_all_levels(
     planned, caplog, change, slabs, coarse_slabs, summary
 ):
+    before = content(STORE)
     write_input(**change)
     plan = planned()
+    assert content(STORE) == before
     assert kept_slabs(plan) == written(0) == slabs and written(1) == coarse_slabs
-    assert slabs_in(STORE / "empty/0/c") == slabs_in(plan.summaries) == slabs
+    assert slabs_in(SUCCESSOR / "empty/0/c") == slabs_in(plan.summaries) == slabs
     assert f"{summary} are unchanged and kept" in caplog.text
-    assert sorted(path.name for path in plan.folder.iterdir()) == [plan.work.name, "plan.json", STORE.name]
-    assert not [*STORE.glob("zarr.json"), *STORE.glob("*/zarr.json"), *STORE.glob("empty/0/zarr.json")]
-    assert all(Array(STORE / name / "0").attributes["hash"] == plan.hash for name in OUTPUTS)
-    assert read_digests(STORE / "restored/0").inputs == read_digests(INPUT / "0").input_slice_digests
-    assert {"restored/1", "uncertainty/0", "empty/0"} <= set(Manifest(STORE).written)
-    assert all(Array(STORE / name / "0").shape == plan.shape for name in OUTPUTS)
+    assert plan.finished_workers("restore", 1) == plan.finished_workers("stitch", 1) == []
+    assert not any(any(SUCCESSOR.glob(f"{node}zarr.json")) for node in ("", "*/", "empty/0/"))
+    assert all(Array(SUCCESSOR / name / "0").attributes["hash"] == plan.hash for name in OUTPUTS)
+    assert read_digests(plan.finest_level).inputs == read_digests(INPUT / "0").input_slice_digests
+    assert {"restored/1", "uncertainty/0", "empty/0"} <= set(Manifest(SUCCESSOR).written)
+    assert all(Array(SUCCESSOR / name / "0").shape == plan.shape for name in OUTPUTS)
 
 
 def test_slab_that_lacks_a_shard_of_one_output_does_not_count_as_kept(planned):
@@ -121,7 +126,23 @@ def test_slab_that_lacks_a_shard_of_one_output_does_not_count_as_kept(planned):
     (STORE / "restored/zarr.json").write_text("damaged", encoding="utf-8")
     write_input(changed=[4])
     assert kept_slabs(planned()) == [3, 5, 6]
-    assert slabs_in(STORE / "uncertainty/1/c") == [2, 3] and not (STORE / "restored/zarr.json").exists()
+    assert slabs_in(SUCCESSOR / "uncertainty/1/c") == [2, 3]
+
+
+def test_plan_of_the_finished_result_discards_the_successor_of_another(planned):
+    before = content(STORE)
+    fill(planned(seed=4))
+    assert planned().restored == STORE and content(STORE) == before and not SUCCESSOR.exists()
+
+
+def test_result_that_is_a_link_is_replaced_where_it_lies(planned):
+    Path("disk").mkdir()
+    STORE.symlink_to(STORE.rename("disk/volume.ome.zarr").absolute())
+    plan = planned(seed=4)
+    fill(plan)
+    pyramid(plan)
+    assert STORE.is_symlink() and [path.name for path in Path("disk").iterdir()] == ["volume.ome.zarr"]
+    assert Array(STORE / "restored/0").attributes["hash"] == plan.hash
 
 
 def test_coarser_levels_of_separate_images_keep_the_same_slabs(image_models):
@@ -139,12 +160,13 @@ def test_coarser_levels_of_separate_images_keep_the_same_slabs(image_models):
 
 def test_planning_that_was_killed_between_two_outputs_is_completed(planned):
     plan = planned(seed=4)
-    del zarr.open_array(STORE / "restored/0", mode="r+").attrs["hash"]
+    del zarr.open_array(plan.finest_level, mode="r+").attrs["hash"]
     planned(seed=4)
     plan.require_current()
 
 
 def test_late_workers_of_the_earlier_plan_write_nothing(planned):
+    mark_unfinished(STORE)
     levels = [Array(STORE / name) for name in ("restored/0", "restored/1", "uncertainty/1")]
     write_input(changed=[0])
     planned()
@@ -159,6 +181,7 @@ def test_workers_are_stopped_before_any_shard_is_removed(planned, monkeypatch):
         raise KeyboardInterrupt
 
     monkeypatch.setattr("emdiffuse.restoration.planning.renewal.prepare_output_folder", kill)
+    mark_unfinished(STORE)
     finest = Array(STORE / "restored/0")
     with pytest.raises(KeyboardInterrupt):
         planned(seed=4)
@@ -186,7 +209,7 @@ def test_log_names_the_changed_settings_and_is_silent_about_a_first_plan(planned
     assert "all is restored again, because the sampler and the tiling changed" in caplog.text
     assert written(0) == []
     caplog.clear()
-    shutil.rmtree(STORE)
+    shutil.rmtree(STORE.parent)
     planned()
     assert "again" not in caplog.text
 
@@ -228,8 +251,8 @@ def test_store_without_shards_takes_the_digests_of_an_upgrade(planned, monkeypat
     planned(seed=4)
     monkeypatch.setattr(dependencies, "current_build_digest", lambda: "later")
     planned(seed=4)
-    revised = read_digests(STORE / "restored/0")
-    shutil.rmtree(STORE)
+    revised = read_digests(SUCCESSOR / "restored/0")
+    shutil.rmtree(STORE.parent)
     planned(seed=4)
     assert revised == read_digests(STORE / "restored/0")
 
@@ -239,8 +262,12 @@ def test_additions_outlast_several_changes_during_an_unfinished_run(planned):
     zarr.open_group(STORE, mode="r+").attrs["note"] = "mine"
     for slices, seed in ((29, 3), (30, 4)):
         write_input(slices)
-        planned(seed=seed)
-    assert labels.exists() and b'"note"' in b"".join(file.read_bytes() for file in STORE.glob(".*.*"))
+        plan = planned(seed=seed)
+    zarr.open_group(STORE, mode="r+").attrs["later"] = "mine too"
+    fill(plan)
+    pyramid(plan)
+    assert labels.exists() and {"note", "later"} <= zarr.open_group(STORE).attrs.keys()
+    assert Array(STORE / "restored/0").shape == plan.shape
     write_input(SLICES - 1)
     before = content(STORE)
     with pytest.raises(OutputError, match="labels: emdiffuse did not write this"):
