@@ -123,16 +123,14 @@ def job(name: str) -> ScheduledJob:
 
 def _outputs(rule: str, *names: str) -> list[Path]:
     match rule:
-        case "acquire" | "keep_every" | "degrade":
+        case "acquire" | "convert" | "keep_every" | "degrade":
             return [layout.acquired_store(RESULTS, *names) / "zarr.json"]
-        case "register":
+        case "register" | "motion" | "displacements" | "align":
             store = layout.registered_store(RESULTS, *names)
             return [store / "zarr.json", layout.alignment_quality(RESULTS, *names)]
         case "split_pairs":
             stores = (layout.registered_store(RESULTS, f"{names[0]}/{part}") for part in ("input", "truth"))
             return [store / "zarr.json" for store in stores]
-        case "convert" | "motion" | "displacements" | "align":
-            return [RESULTS / f"{names[0]}-{rule}.done"]
         case "patches":
             return [layout.patches(RESULTS, *names) / "zarr.json"]
         case "train" | "import_weights":

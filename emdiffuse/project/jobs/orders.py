@@ -81,6 +81,7 @@ class Batch(NamedTuple):
 
     members: list[str]
     threads: int
+    retries: int = 0
 
 
 def _order_file(marker: Path | str) -> Path:
@@ -187,31 +188,38 @@ def stop_batch(marker: str) -> None:
 
 
 def run_batch(marker: Path, run_command: Callable[[list[str]], None]) -> None:
-    """Run the jobs of a batch, except those that it finished before it was requeued or retried."""
-    for member in read_batch(marker).members:
+    """Run the jobs of a batch, except those that it finished before it was requeued.
+
+    Failed ones are retried after all others, which gives a passing fault some time to pass.
+    """
+    batch = read_batch(marker)
+    for member in batch.members * (1 + batch.retries):
         if _stop_file(marker).exists():
             break
-        if has_succeeded(member):
-            continue
-        order = read_order(member)
-        arguments = ["--log", order.log, "--job", member, *order.command]
-        logger.info("emdiffuse %s", shlex.join(arguments))
-        Path(member).unlink(missing_ok=True)
-        start = time.monotonic()
-        try:
-            run_command(arguments)
-        except SystemExit as request:
-            if isinstance(request.code, int) and request.code > 128:  # a signal ends the whole batch
-                raise
-        except Exception:  # a defect may concern only this specimen, too
-            traceback.print_exc()
-            with Path(order.log).open("a", encoding="utf-8") as log:
-                traceback.print_exc(file=log)
-        if outcome(member) is None:
-            write_atomically(Path(member), FAILED)
-        elif has_succeeded(member) and order.benchmark:
-            _write_benchmark(Path(order.benchmark), time.monotonic() - start)
+        if not has_succeeded(member):
+            _run_member(member, run_command)
     write_atomically(marker, "")
+
+
+def _run_member(marker: str, run_command: Callable[[list[str]], None]) -> None:
+    order = read_order(marker)
+    arguments = ["--log", order.log, "--job", marker, *order.command]
+    logger.info("emdiffuse %s", shlex.join(arguments))
+    Path(marker).unlink(missing_ok=True)
+    start = time.monotonic()
+    try:
+        run_command(arguments)
+    except SystemExit as request:
+        if isinstance(request.code, int) and request.code > 128:  # a signal ends the whole batch
+            raise
+    except Exception:  # a defect may concern only this specimen, too
+        traceback.print_exc()
+        with Path(order.log).open("a", encoding="utf-8") as log:
+            traceback.print_exc(file=log)
+    if outcome(marker) is None:
+        write_atomically(Path(marker), FAILED)
+    elif has_succeeded(marker) and order.benchmark:
+        _write_benchmark(Path(order.benchmark), time.monotonic() - start)
 
 
 def _write_benchmark(file: Path, seconds: float) -> None:

@@ -389,7 +389,8 @@ class Agenda:
             batches.add(job.group)
         for marker in batches & self.batches.keys():
             members = self.batches[marker]
-            write_order(marker, Batch([job.marker for job in members], self.batching.threads(members)))
+            threads = self.batching.threads(members)
+            write_order(marker, Batch([job.marker for job in members], threads, self.invocation.retries))
 
     def _order(self, scheduled: ScheduledJob) -> Order:
         job = self._job_of[scheduled]

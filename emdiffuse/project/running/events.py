@@ -357,7 +357,7 @@ class MainProcessListener(EventListener):
 
     def _read_outcomes(self, number: int) -> None:
         """Record what the markers say about a job, or about the members of a batch that have ended."""
-        # A batch that SLURM has requeued tries its failed members again.
+        # A batch tries its failed members again.
         for job in (job for job in self._members.get(number, ()) if job.state != "done"):
             ending = outcome(job.marker)
             if ending is None:

@@ -32,13 +32,8 @@ from emdiffuse.stores.provenance import discard_provenance, file_or_backup, meta
 
 ALWAYS_RECOMPUTED = ("import_weights", "decide", "plan", "export_result", "report")
 """Rules that never reuse earlier work, so that there is nothing to discard."""
-STORE_OF_RULE = {
-    "keep_every": layout.acquired_store,
-    "degrade": layout.acquired_store,
-    "register": layout.registered_store,
-    "patches": layout.patches,
-}
-"""For each rule that makes a store (a Zarr folder) from other stores, the function that gives its path."""
+MADE_FROM_STORES = ("keep_every", "degrade", "register", "patches", "train")
+"""Rules whose first output lies in a store or a model that is made from other stores."""
 QUALITY_SUFFIX = ".quality.json"
 """Ending of the record of an alignment, which also holds its quality metrics."""
 RESTORATION_RECORDS = (layout.plan, layout.calibration, layout.baselines, layout.evaluation, layout.check)
@@ -74,7 +69,7 @@ def discard_forced(jobs: list[ScheduledJob], config: Config, folder: Path) -> li
         elif job.rule not in ALWAYS_RECOMPUTED:
             for work in job.work_folders(folder):
                 shutil.rmtree(work, ignore_errors=True)
-            records += _results_of(job, results)
+            records += [Path(output) for output in job.outputs if output.endswith(".json")]
 
     # Discard or collect everything that was made from the results with these hashes.
     for record in list(_records_made_from(hashes, folder)):
@@ -110,10 +105,8 @@ def require_remakable(jobs: list[ScheduledJob], config: Config, folder: Path) ->
         stage = PARENT_RULES.get(job.rule, job.rule)
         if stage in ("restore", "stitch", "pyramid") or _replans_faulty_result(job, results):
             output = layout.restored_store(results, job.wildcards["dataset"], job.wildcards["model"])
-        elif stage == "train":
-            output = layout.model(folder, job.name)
-        elif stage in STORE_OF_RULE:
-            output = STORE_OF_RULE[stage](results, job.name)
+        elif stage in MADE_FROM_STORES:
+            output = Path(job.outputs[0]).parent
         else:
             continue
         if remaking.obstacle(output):
@@ -150,21 +143,6 @@ def _first_addition(dataset: str, config: Config, results: Path) -> Path | None:
     ]
     stores = [layout.registered_store(results, dataset), *restored]
     return next((addition for store in stores for addition in Manifest(store).additions), None)
-
-
-def _results_of(job: ScheduledJob, results: Path) -> list[Path]:
-    """Return the records to discard for a job, which are usually its outputs.
-
-    A worker that writes only a part of a store has no record, so those of the whole store are returned.
-    """
-    if job.rule == "convert":
-        return [layout.acquired_store(results, job.name) / "zarr.json"]
-    if job.rule in PARENT_RULES:  # the other workers, which all do a part of the registration
-        return [
-            layout.registered_store(results, job.name) / "zarr.json",
-            layout.alignment_quality(results, job.name),
-        ]
-    return [Path(output) for output in job.outputs if output.endswith(".json")]
 
 
 def _hashes_hiding_changes(job: ScheduledJob, config: Config, results: Path) -> Iterator[str]:

@@ -3,6 +3,7 @@
 Only this module touches Snakemake's objects. It replaces none of their methods, and changes nothing but the
 limits that an option has dropped, and the spelling of GPUs. The options come from the settings classes of
 Snakemake's API, and the jobs from the interfaces that it publishes for scheduler and executor plug-ins.
+There is no public way to see which rules a Snakefile has and what they make, or to change their resources.
 
 A *profile* is a YAML file of Snakemake's options. Its *sections*, such as ``set-resources`` and
 ``default-resources``, correspond to the options of the same names. An option on the command line makes
@@ -158,6 +159,11 @@ class Invocation:
         """The value of ``--jobs``, unless it is absent or unlimited."""
         jobs: int | None = self._settings.nodes
         return None if jobs == sys.maxsize else jobs
+
+    @property
+    def retries(self) -> int:
+        """The value of ``--retries``."""
+        return int(self._workflow.execution_settings.retries or 0)
 
     @property
     def slots(self) -> int:

@@ -44,8 +44,8 @@ class Batching:
         """Return batches of some jobs, which come after their `earlier` ones, and the job that awaits all.
 
         With ``--until``, Snakemake keeps only what the jobs of the named rules wait for. So these stay
-        out of the batches. On a cluster, where that would take many submissions, only one does, and waits for
-        all batches. Otherwise there is no such job.
+        out of the batches. On a cluster, where that would take many submissions, only the shortest does, and
+        waits for all batches. Otherwise there is no such job.
         """
         invocation = self.invocation
         is_shown = invocation.submits or not invocation.is_dry_run
@@ -57,7 +57,10 @@ class Batching:
             for job in reversed(jobs):
                 needed.update(earlier[job] if job in needed else ())
             jobs = [job for job in jobs if job in needed]
-            waiting = jobs.pop() if jobs and invocation.submits else None
+            if jobs and invocation.submits:
+                awaited = {other for job in jobs for other in earlier[job]}
+                waiting = min((job for job in jobs if job not in awaited), key=self._seconds)
+                jobs = [job for job in jobs if job is not waiting]
 
         # The jobs of earlier requests count like long ones.
         numbers = {job: number for number, job in enumerate(jobs)}

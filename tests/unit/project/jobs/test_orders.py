@@ -91,6 +91,24 @@ def test_file_of_the_user_is_set_aside_before_a_job_writes_in_its_place():
     }
 
 
+@pytest.mark.parametrize(("retries", "outcomes"), [(1, [FAILED, BLOCKED]), (2, ["kept", "kept"])])
+def test_batch_retries_a_failed_job_and_those_that_waited_for_it(retries, outcomes):
+    failures = [SystemExit(1), OSError("stale file handle")]
+
+    def run_command(arguments):
+        *_, marker, name = arguments
+        if begin_job(Path(marker)):
+            if failures:
+                raise failures.pop()
+            make(name)
+            finish_job(Path(marker))
+
+    members = [order("first"), order("second", after=["first"])]
+    write_order("batch.done", Batch(list(map(str, members)), 1, retries))
+    run_batch(Path("batch.done"), run_command)
+    assert list(map(outcome, members)) == outcomes
+
+
 @pytest.mark.parametrize("error", [SystemExit(1), ZeroDivisionError()])
 def test_batch_goes_on_after_a_failure_and_skips_what_is_done_after_a_requeue(error):
     started = []
