@@ -92,7 +92,7 @@ def test_undoing_a_change_that_was_killed_brings_every_file_back(exported, stage
 def test_change_that_was_killed_is_completed_by_the_next_run(exported, tmp_path):
     project = copy_project(exported, tmp_path / "project")
     voxels = open_volume(project.folder / STORE).array[:, :, :]
-    project.config["restorations"][0]["sampler"]["seed"] = 1
+    project.config["datasets"]["test"]["invert"] = True
     run_until_killed(project, "stitch", tmp_path)
     assert not any(job.startswith(("plan", "restore")) for job in project.pending())
     project.run()

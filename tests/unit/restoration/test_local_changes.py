@@ -25,7 +25,7 @@ from watched_model import WatchedModel
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.conversion import streaming
 from emdiffuse.acquisition.defects import screening
-from emdiffuse.config import Alignment, Restoration
+from emdiffuse.config import Alignment, Restoration, layout
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.registration.register import register
@@ -363,22 +363,17 @@ def test_workers_share_the_remaining_tiles_evenly(project):
     assert sum(tiles) < 40 and min(tiles) > 0.5 * max(tiles)
 
 
-def test_a_kill_at_any_step_of_planning_keeps_labels_and_slabs_and_never_looks_finished(project, tmp_path):
+def test_a_kill_at_any_step_of_planning_keeps_the_result_and_reuses_its_slabs(project):
     labels = project.add_labels()
     earlier = content(project.store)
     project.append(5)
-    original = shutil.copytree(project.store, tmp_path / "original")
     kept = kept_slabs(project.plan())
     for changes in subset(range(1000), 5):
-        shutil.rmtree(project.store)
-        shutil.copytree(original, project.store)
+        shutil.rmtree(layout.successor(project.store))
         plan = None
         with killed_after(changes):
             plan = project.plan_alone()
-        now = content(project.store)
-        for group in ("", "restored"):
-            if (project.store / group / "zarr.json").exists():
-                assert all(now.get(path) == earlier[path] for path in earlier if "c" in path.parts)
+        assert content(project.store) == earlier
         assert kept_slabs(project.plan_alone()) == kept
         if plan is not None:
             break

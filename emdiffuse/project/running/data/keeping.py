@@ -13,6 +13,7 @@ from pathlib import Path
 from emdiffuse.config import Config, layout
 from emdiffuse.config.sources import parse_source
 from emdiffuse.project.running.data.raw_inputs import RawInput
+from emdiffuse.runtime.errors import EmdiffuseError
 
 CONVERSION_RULES = ("acquire", "convert")
 
