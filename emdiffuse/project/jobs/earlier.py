@@ -46,7 +46,7 @@ class EarlierResult:
     def keep(self) -> None:
         """Keep the present result. Without hard links, this raises `OSError` instead of copying."""
         remove(self._folder)
-        paths = list(_belongings(self.job))
+        paths = dict.fromkeys(_belongings(self.job))
         write_json(self._folder / "paths.json", [str(path.relative_to(self._run)) for path in paths])
         for path in filter(Path.exists, paths):
             copy = self.copy_of(path)

@@ -6,14 +6,13 @@ fails with an error, and so no job that depends on it does anything.
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
 from emdiffuse.config import Config, layout
 from emdiffuse.config.sources import parse_source
 from emdiffuse.project.running.data.raw_inputs import RawInput
-from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.stores.provenance import metadata_file
 
 CONVERSION_RULES = ("acquire", "convert")
 
@@ -87,10 +86,7 @@ class RawData:
         raw = self[name]
         metadata_copy = layout.metadata_copy(self.results, raw.store)
         store = copy_of(raw.store if copy_of(raw.store).exists() else metadata_copy)
-        with suppress(EmdiffuseError, OSError):
-            files = None if raw.loss else raw.state()
-            return files is not None and files.change(store) is None
-        return False
+        return store.exists() and not (raw.loss or raw.change(metadata_file(store)))
 
     @cached_property
     def last_files(self) -> dict[str, str]:

@@ -266,15 +266,16 @@ class RawInput:
             return "its raw data cannot be read"
         return self.change()
 
-    def change(self) -> str | None:
-        """Return how the raw data differ from those of the last conversion, as far as they are there."""
-        if self.record is None:
+    def change(self, record: Path | None = None) -> str | None:
+        """Return how the raw data differ from a `record`, or the last one, as far as they are there."""
+        record = record or self.record
+        if record is None:
             return None
-        if self.is_remote and (change := self._remote_change(self.record)):
+        if self.is_remote and (change := self._remote_change(record)):
             return change
         try:
             files = self.state()
-            return files.change(self.record.parent) if files else None
+            return files.change(record.parent) if files else None
         except EmdiffuseError, OSError:
             return "its raw data cannot be read"
 
