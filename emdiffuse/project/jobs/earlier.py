@@ -81,7 +81,7 @@ class EarlierResult:
 def _belongings(job: Job) -> Iterator[Path]:
     for file in job.results:
         yield from [file.parent] if file.name == "zarr.json" else [file, backup_path(file)]
-    yield from job.side_files
+    yield from job.side_files()
 
 
 def _link_own_files(folder: Path, copy: Path) -> None:

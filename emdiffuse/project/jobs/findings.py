@@ -1,5 +1,6 @@
 """What only the files can tell about a job: the checksums of its inputs, and the state of its result."""
 
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -73,25 +74,33 @@ def lost_file(store: Path) -> str | None:
     return describe_loss(lost) if lost else None
 
 
-def lost_export(marker: Path) -> str | None:
-    """Return what the files and folders that a marker records have lost."""
+def exported_files(marker: Path) -> list[Path]:
+    """Return the files and folders that the marker of an export records."""
     export = read_export(marker)
-    for out in export.files if export else ():
+    return export.files if export else []
+
+
+def lost_export(marker: Path) -> str | None:
+    """Return what the files and folders of an export have lost."""
+    for out in exported_files(marker):
         manifest = Manifest(out)
         if lost := manifest.missing() if out.is_file() or manifest.is_ours else out:
             return describe_loss(lost)
     return None
 
 
-def lost_page(config: Config, results: Path) -> str | None:
-    """Return which of the pages and tables that are handed over is missing."""
+def pages(config: Config, results: Path) -> Iterator[Path]:
+    """Yield the pages and tables that are handed over."""
     for item in config.restorations if config.export else ():
         export = export_of(config, results, item)
         group = config.datasets[item.dataset].group
-        for file in (export.page, export.table, layout.index_page(results, group) if group else None):
-            if file and not file.exists():
-                return f"{file} is missing"
-    return None
+        index = layout.index_page(results, group) if group else None
+        yield from filter(None, (export.page, export.table, index))
+
+
+def lost_page(config: Config, results: Path) -> str | None:
+    """Return which of the `pages` is missing."""
+    return next((f"{file} is missing" for file in pages(config, results) if not file.exists()), None)
 
 
 def lost_weights(model: Path) -> str | None:

@@ -1,6 +1,6 @@
 """What is known about a job before it runs."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -23,7 +23,7 @@ class Job:
     * record: the file that identifies the result.
     * outputs: the files that exist once it is done.
     * stores: further ones, which stand for what may be deleted until later work needs it.
-    * side_files: the files and folders that may belong to it too, such as figures.
+    * side_files: returns the files and folders that may belong to it too, such as figures.
 
     What decides the result:
 
@@ -60,7 +60,7 @@ class Job:
     record: Path
     outputs: Sequence[Path] = ()
     stores: Sequence[Path] = ()
-    side_files: Sequence[Path] = ()
+    side_files: Callable[[], Iterable[Path]] = tuple
     settings: Settings = field(default_factory=dict)
     asked: Settings = field(default_factory=dict)
     limits: Sequence[str] = ()

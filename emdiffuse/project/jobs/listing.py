@@ -109,7 +109,7 @@ class _Stages:
             record=registered,
             outputs=[quality, figure],
             stores=[registered],
-            side_files=[
+            side_files=lambda: [
                 transforms,
                 transforms.with_suffix(".meshes.zarr"),
                 *figure.with_suffix("").glob("*.png"),
@@ -149,7 +149,7 @@ class _Stages:
             return converting(
                 "acquire",
                 command=["acquire", *["--survey"] * self.project.has_slices(name), *arguments],
-                side_files=[layout.metadata_copy(self.results, acquired.parent) / "zarr.json"],
+                side_files=lambda: [layout.metadata_copy(self.results, acquired.parent) / "zarr.json"],
                 change=partial(self.raw.change, name),
                 has_data_of=partial(self.raw.is_as_converted, name),
                 is_final=partial(self.raw.is_final, name),
@@ -184,7 +184,7 @@ class _Stages:
         folder = layout.model(self.run, name)
         description = folder / "model.json"
         files = [folder / "model.safetensors", description]
-        side_files = [parent / file for parent in (folder, backup_folder(folder)) for file in MODEL_FILES]
+        all_files = [parent / file for parent in (folder, backup_folder(folder)) for file in MODEL_FILES]
         if weights := model.weights:
             yield Job(
                 "import_weights",
@@ -192,7 +192,7 @@ class _Stages:
                 _words("import-weights", "--task", model.task, "--out", folder, "--", weights),
                 record=description,
                 stores=files,
-                side_files=side_files,
+                side_files=lambda: all_files,
                 files=self._files(None, weights=weights),
                 damage=partial(findings.lost_weights, folder),
                 is_outdated=partial(findings.is_superseded_copy, folder, weights),
@@ -214,7 +214,7 @@ class _Stages:
             _words("train", "--settings", settings, "--", patches.record, name, folder.parent),
             record=description,
             outputs=[*files, folder / "metrics.json"],
-            side_files=[*side_files, layout.training_run(self.run, name) / UNFINISHED_MARKER],
+            side_files=lambda: [*all_files, layout.training_run(self.run, name) / UNFINISHED_MARKER],
             limits=keys.TRAINING_LIMITS,
             files=self._files(None, init_from=None if entry else start, plugins=findings.code_of(model)),
             needs=[patches.id, *starts],
@@ -295,7 +295,7 @@ class _Stages:
             ),
             record=plan,
             outputs=[plan],
-            side_files=[plan.with_suffix(".tissue.npz")],
+            side_files=lambda: [plan.with_suffix(".tissue.npz")],
             files=self._files(item.dataset, tissue_mask=mask),
             needs=[*inputs, *decided, *([f"calibrate/{item.key}"] if calibration else [])],
             renews=[*models, *decided, *checked],
@@ -312,7 +312,7 @@ class _Stages:
             command=_words("pyramid", plan),
             record=restored,
             outputs=[restored],
-            side_files=[layout.comparison(restored.parent)],
+            side_files=lambda: [layout.comparison(restored.parent)],
             needs=[f"plan/{item.key}"],
             reads=inputs,
             renews=[f"plan/{item.key}"],
@@ -335,7 +335,7 @@ class _Stages:
                 command=_words("check-dataset", source, model, check, *options),
                 record=check,
                 outputs=[check],
-                side_files=[check.with_suffix(".png")],
+                side_files=lambda: [check.with_suffix(".png")],
                 files=self._files(item.dataset, tissue_mask=mask),
                 needs=[*inputs, *decided],
                 renews=models,
@@ -370,6 +370,7 @@ class _Stages:
             command,
             record=marker,
             outputs=[marker],
+            side_files=partial(findings.exported_files, marker),
             settings=settings,
             asked=settings,
             needs=[f"pyramid/{item.key}"],
@@ -443,7 +444,7 @@ class _Stages:
             ),
             record=numbers,
             outputs=[report, report.with_suffix(".csv"), numbers],
-            side_files=pages,
+            side_files=partial(findings.pages, project, self.results),
             needs=[
                 job.id for job in jobs if job.rule in ("pyramid", "evaluate", "check") or job.id in trained
             ],

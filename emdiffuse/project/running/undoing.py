@@ -26,7 +26,7 @@ def keep_results(judge: Judge, jobs: Iterable[Job]) -> None:
         if not earlier.receipt and judge.is_worth_keeping(job):
             try:
                 earlier.keep()
-            except OSError, EmdiffuseError:  # undoing the change will then repeat this job
+            except OSError, ValueError, EmdiffuseError:  # undoing the change will then repeat this job
                 earlier.forget()
 
 
