@@ -214,7 +214,11 @@ class _Stages:
             _words("train", "--settings", settings, "--", patches.record, name, folder.parent),
             record=description,
             outputs=[*files, folder / "metrics.json"],
-            side_files=lambda: [*all_files, layout.training_run(self.run, name) / UNFINISHED_MARKER],
+            side_files=lambda: [
+                *all_files,
+                folder / "README.md",
+                layout.training_run(self.run, name) / UNFINISHED_MARKER,
+            ],
             limits=keys.TRAINING_LIMITS,
             files=self._files(None, init_from=None if entry else start, plugins=findings.code_of(model)),
             needs=[patches.id, *starts],
