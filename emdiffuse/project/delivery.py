@@ -5,6 +5,7 @@ folder, from which it returns once it is listed again. What users have put there
 """
 
 import os
+import shutil
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -14,7 +15,7 @@ from emdiffuse.config import Config, layout
 from emdiffuse.project.export_stamps import exported_result
 from emdiffuse.runtime.files.leftovers import remove_leftovers
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.runtime.files.moving import move, move_aside, remove
+from emdiffuse.runtime.files.moving import earlier_name, move_aside, remove
 from emdiffuse.runtime.files.work_folders import work_folder
 from emdiffuse.writers import WRITING_ACTIVITY
 from emdiffuse.writers.export_record import PAGE_MARK, Export, export_of, read_export
@@ -70,11 +71,14 @@ def withdraw(paths: Iterable[Path], results: Path) -> None:
     withdrawn = layout.withdrawn_folder(results)
     for path in paths:
         if os.path.lexists(path) and path.is_relative_to(layout.delivery_folder(results)):
-            withdrawn.mkdir(exist_ok=True)
-            if os.path.lexists(withdrawn / path.name):
-                move_aside(path, withdrawn)
-            else:
-                move(path, withdrawn / path.name)
+            target = withdrawn / path.name
+            _move(path, earlier_name(target) if os.path.lexists(target) else target)
+
+
+def _move(source: Path, target: Path) -> None:
+    """Move a file or folder to an unused path, also if a group's folder is a link to another disk."""
+    target.parent.mkdir(parents=True, exist_ok=True)
+    shutil.move(source, target)
 
 
 def _relocate(old: Export, new: Export, marker: Path, staying: Collection[Path] = ()) -> None:
@@ -83,10 +87,9 @@ def _relocate(old: Export, new: Export, marker: Path, staying: Collection[Path] 
         return
     for source, target in zip(old.contents, new.contents, strict=True):
         if os.path.lexists(source) and source not in staying:
-            target.parent.mkdir(parents=True, exist_ok=True)
             if os.path.lexists(target):
                 move_aside(target)
-            move(source, target)
+            _move(source, target)
     if old.images:
         _remove_if_empty(old.path)
     new.write(marker)

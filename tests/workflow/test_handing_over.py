@@ -4,6 +4,7 @@ Both of these have a marker in their names and folders, and a grating in their p
 """
 
 import re
+import shutil
 
 import cv2
 import numpy as np
@@ -129,3 +130,17 @@ def test_deleted_page_is_made_again_by_the_report_alone(project):
     moved.rename(page)
     assert pending == {"report"}
     assert "ask for results/report.html" in refusal.stdout + refusal.stderr
+
+
+def test_new_group_and_notes_only_move_the_files_and_renew_the_pages(project, tmp_path):
+    project = Project.existing(
+        shutil.copytree(project.folder, tmp_path / "run"), project.config, project.commands
+    )
+    exported = project.folder / "results/exported"
+    written = (exported / "meier/liver.tif").stat().st_mtime_ns
+    project.config["datasets"]["liver"] |= {"group": "schulz", "notes": {"Genotype": "mutant"}}
+    assert project.pending() == {"report"}
+    project.run()
+    assert not (exported / "meier").exists() and (exported / "schulz/liver.tif").stat().st_mtime_ns == written
+    assert all("mutant" in page.read_text(encoding="utf-8") for page in exported.glob("schulz/*.html"))
+    assert len(files_of(exported / "schulz")) == 5 and not project.pending()

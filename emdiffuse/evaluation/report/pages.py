@@ -82,10 +82,13 @@ def _write_page(config: Config, results: Path, delivery: Delivery) -> None:
         return
 
     view = read_view(config, row, results, FULL_SIZE.width)
+    opening = opening_pictures([view], specimen.is_stack, FULL_SIZE, OPENINGS_BYTES)
+    if opening["slice"] < len(export.images):
+        opening["name"] = export.images[opening["slice"]].name
     shown = replace(
         specimen,
         rows=[row],
-        opening=opening_pictures([view], specimen.is_stack, FULL_SIZE, OPENINGS_BYTES),
+        opening=opening,
         stack=StackSection(config, results, row).section(MAX_STACK_BYTES) if specimen.is_stack else {},
     )
     _save(

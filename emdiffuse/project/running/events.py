@@ -247,7 +247,6 @@ class MainProcessListener(EventListener):
             self.scheduling.respell_gpus()
         for notice in startup_notices(config):
             logger.warning(notice)
-        self._arrange_exports()
 
     def _arrange_exports(self) -> None:
         """Leave in the folders that are handed over only what is listed, unless another run is active.
@@ -291,6 +290,8 @@ class MainProcessListener(EventListener):
         """Explain why jobs run and, unless this is a dry run, prepare their start."""
         if self.invocation.only_touches:
             return
+        if not self._has_started:
+            self._arrange_exports()
         self._register_new_jobs()
         jobs = self.run.unfinished_jobs
         if self.invocation.is_brief and jobs:
@@ -386,7 +387,7 @@ class MainProcessListener(EventListener):
         if self._has_started:
             for number in self._members:  # with --quiet, `job_finished` is not called
                 self._read_outcomes(number)
-            self._arrange_exports()  # the jobs may have set earlier files aside
+        self._arrange_exports()  # also if no job was due; jobs may have set earlier files aside
         if not self.invocation.is_dry_run:
             print_unlisted(run.config, run.folder)
         has_failed = self._conclude() if self._has_started and run.jobs else False

@@ -1,6 +1,7 @@
 """The results and the datasets that the configuration no longer lists, such as a past order."""
 
 from contextlib import suppress
+from glob import escape
 from pathlib import Path
 
 from emdiffuse.config import Config, layout
@@ -55,6 +56,9 @@ def forget_dataset(results: Path, dataset: str) -> None:
     records = [layout.metadata_copy(results, store) for store in stores]
     records += [layout.portrait(results, dataset), layout.excerpt(results, dataset, "*").parent]
     records += [receipt_file(results, f"{rule}/{dataset}") for rule in ("acquire", "register")]
-    records.append(layout.raw_receipt(results, dataset))
+    records += [
+        layout.raw_receipt(results, dataset),
+        *results.glob(layout.plan(Path(), escape(dataset), "*").as_posix()),
+    ]
     for record in records:
         remove(record)
