@@ -1,7 +1,7 @@
 # The 3-D U-Net beside the default network: both are trained from scratch for 400 steps on one isotropic volume, and
 # restore another from every 6th slice. The 3-D U-Net restores all slices of a gap together, so it serves only one factor.
 # benchmarks/training.md has the result; on a GPU, raise `channels`, `batch` and `steps`.
-#   python pretraining/prepare.py DATA --volumes
+#   python -m pretraining.prepare DATA --volumes
 #   snakemake --profile profiles/local --configfile config/unet3d.yaml
 datasets:
   medulla: {source: raw/medulla_training1_250.tif, voxel_size: &ten {z: 10, y: 10, x: 10}}

@@ -18,7 +18,7 @@ import torch
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.core.networks.mean import MeanNetwork
-from emdiffuse.training.examples.images import (
+from pretraining.examples.images import (
     GREY_LEVELS_PER_UNIT,
     Image,
     Pair,

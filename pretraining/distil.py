@@ -1,6 +1,6 @@
 """Train the pretrained volume model further, on a mixture of its own results and the truth.
 
-    python pretraining/distil.py PATCHES OUT [--minutes 80] [--start STAGE]
+    python -m pretraining.distil PATCHES OUT [--minutes 80] [--start STAGE]
 
 PATCHES is the patch store of `config/pretrained/vemdiffuse-long.yaml`, and OUT the model folder to write.
 Simulating and denoising an example takes several times as long as learning from it, so a pool of examples is

@@ -1,8 +1,8 @@
 """Train a denoiser, mostly by letting it imitate the pretrained one.
 
-    python pretraining/distil_denoiser.py mean RAW OUT [--minutes 60] [--start STAGE]
-    python pretraining/distil_denoiser.py later_steps RAW OUT --start STAGE [--minutes 10]
-    python pretraining/distil_denoiser.py variance RAW OUT --start STAGE [--minutes 2]
+    python -m pretraining.distil_denoiser mean RAW OUT [--minutes 60] [--start STAGE]
+    python -m pretraining.distil_denoiser later_steps RAW OUT --start STAGE [--minutes 10]
+    python -m pretraining.distil_denoiser variance RAW OUT --start STAGE [--minutes 2]
 
 RAW is the folder that `prepare.py` writes, and OUT the model folder to write. The student starts as a copy of
 the teacher, or of `--start`. The variance head and the later steps belong to one mean, so train them last. An
@@ -21,7 +21,6 @@ from typing import NamedTuple
 
 import numpy as np
 import torch
-from denoiser_examples import SIDE, Examples
 from torch import Tensor, nn
 
 from emdiffuse.config import Sampler
@@ -37,6 +36,7 @@ from emdiffuse.models.networks.weights import save_model
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.training.optimizers import Muon, optimizer_step, update_average
 from emdiffuse.version import __version__
+from pretraining.denoiser_examples import SIDE, Examples
 
 TEACHER = "emdiffuse-n"
 POOL_SIZE = 2000

@@ -1,6 +1,6 @@
 """Give a model the later steps of another one, as the start of their training.
 
-    python pretraining/later_steps.py experiments/r-mean/best emdiffuse-r experiments/r-start
+    python -m pretraining.later_steps experiments/r-mean/best emdiffuse-r experiments/r-start
 
 The later steps of a reverse process are corrections to the kernels of the mean, so training the mean spoils
 them, and they take hours to learn again. This fits new corrections, which lead back to the other model's

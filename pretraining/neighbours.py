@@ -1,10 +1,10 @@
 """Train the networks of volume denoising (`emdiffuse.models.neighbours.networks`) on simulated stacks.
 
-    python pretraining/neighbours.py noise DATA
-    python pretraining/neighbours.py refiner DATA
-    python pretraining/neighbours.py student_noise DATA
-    python pretraining/neighbours.py student DATA --precision bfloat16
-    python pretraining/neighbours.py student.tuning DATA --precision bfloat16
+    python -m pretraining.neighbours noise DATA
+    python -m pretraining.neighbours refiner DATA
+    python -m pretraining.neighbours student_noise DATA
+    python -m pretraining.neighbours student DATA --precision bfloat16
+    python -m pretraining.neighbours student.tuning DATA --precision bfloat16
 
 Each network learns from what the earlier ones give, so the order matters. Examples and checkpoints are kept
 in `--work`, and an interrupted run resumes. The weights are written into the package.
@@ -18,8 +18,6 @@ from typing import NamedTuple
 
 import numpy as np
 import torch
-from loops import Schedule, take_steps
-from noisy_stacks import DEPTH, CellSimulator, Simulator, VariedSimulator
 from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
 
@@ -36,6 +34,8 @@ from emdiffuse.restoration.corrections.denoising import denoise, posterior_mean
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.progress import progress
 from emdiffuse.training.optimizers import Muon
+from pretraining.loops import Schedule, take_steps
+from pretraining.noisy_stacks import DEPTH, CellSimulator, Simulator, VariedSimulator
 
 SHARD, CHECKPOINT, WARMUP = 500, 1000, 100
 """Examples per file, steps between checkpoints, and steps in which the learning rate rises."""

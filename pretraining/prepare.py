@@ -1,6 +1,6 @@
 """Prepare the public data on which the shipped models are trained, and set the held-out data apart.
 
-    python pretraining/prepare.py DATA [raw] [--volumes]
+    python -m pretraining.prepare DATA [raw] [--volumes]
 
 DATA is a folder with the files listed in `config/pretrained/README.md`. The script writes these folders:
 
@@ -25,8 +25,6 @@ import numpy as np
 import skimage.data
 import tifffile
 from numpy.typing import NDArray
-from organelles import stained_block
-from scales import write_scales
 from scipy.ndimage import gaussian_filter, map_coordinates, zoom
 from skimage.transform import downscale_local_mean
 from skimage.util import montage
@@ -35,6 +33,8 @@ from emdiffuse.registration.align_stack import StackOptions, align_stack
 from emdiffuse.registration.pairs.pair import match_intensity, register_pair
 from emdiffuse.registration.pairs.raft import OpticalFlow
 from emdiffuse.runtime.files.replacing import overwrite_option
+from pretraining.organelles import stained_block
+from pretraining.scales import write_scales
 
 MARGIN = 8
 """Pixels cut from the edges of a registered pair, where only one image has data."""

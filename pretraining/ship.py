@@ -1,9 +1,9 @@
 """Add a trained model to those shipped with the package, in half precision.
 
-    python pretraining/ship.py NAME [experiments/NAME/best]
-    python pretraining/ship.py NAME FIRST LAST   # average the weights of several checkpoints
-    python pretraining/ship.py NAME --stage DIR  # only keep a stage of a long training run
-    python pretraining/ship.py                   # update only the checksums, after editing a card
+    python -m pretraining.ship NAME [experiments/NAME/best]
+    python -m pretraining.ship NAME FIRST LAST   # average the weights of several checkpoints
+    python -m pretraining.ship NAME --stage DIR  # only keep a stage of a long training run
+    python -m pretraining.ship                   # update only the checksums, after editing a card
 
 The new version takes over what no training run sets: the filters of the mean network, and the `SWITCHES` of
 `model.json`. The version shipped so far is retired, and `--fault` says why; use `--replace` only for a

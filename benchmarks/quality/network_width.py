@@ -1,6 +1,6 @@
 """Whether a network for gaps gains from twice the width: learning curves from scratch, on unseen tissue.
 
-    python pretraining/prepare.py DATA --volumes
+    python -m pretraining.prepare DATA --volumes
     python -m benchmarks network_width raw experiments/width --hours 4
     python -m benchmarks network_width raw experiments/width    # only prints the table
 
@@ -39,9 +39,9 @@ from emdiffuse.patches.origins import Patch
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.training import checkpoints
-from emdiffuse.training.examples.gaps import simulated_gap
-from emdiffuse.training.examples.images import weighted_choice
 from emdiffuse.training.optimizers import new_optimizer, optimizer_step, update_average
+from pretraining.examples.gaps import simulated_gap
+from pretraining.examples.images import weighted_choice
 
 RECIPE = Path(__file__).parents[2] / "config/pretrained/vemdiffuse.yaml"
 WIDTHS = (32, 64)

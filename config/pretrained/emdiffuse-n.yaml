@@ -21,6 +21,7 @@ datasets:
 models:
   n-mean: &stage
     task: emdiffuse-n
+    plugins: [pretraining/plugin.py]
     datasets: [tissue, cells, coarse, sections, organelles, slow_brain, validation, brain, spheres, scans]
     examples:
       simulated: {tissue: 20, cells: 20, coarse: 8, sections: 3, organelles: 4}

@@ -18,6 +18,7 @@ datasets:
 models:
   r-mean: &stage
     task: emdiffuse-r
+    plugins: [pretraining/plugin.py]
     datasets: [brain, sections, organelles, neuropil, membranes, fly, cells, textures, validation]
     examples:
       simulated: {sections: 9, organelles: 7, neuropil: 22, membranes: 14, fly: 8, cells: 14, textures: 4}

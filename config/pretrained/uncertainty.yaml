@@ -16,6 +16,7 @@ datasets:
 models:
   vemdiffuse:
     task: vemdiffuse-i
+    plugins: [pretraining/plugin.py]
     datasets: [medulla_1, medulla_2, hemibrain, gala, celegans, hela, stained, medulla_sharp, gala_sharp, hemibrain_sharp]
     factor: [2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]
     thickness: [0, 1]

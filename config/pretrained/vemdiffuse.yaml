@@ -12,6 +12,7 @@ datasets:
 models:
   vemdiffuse:
     task: vemdiffuse-i
+    plugins: [pretraining/plugin.py]
     datasets: [medulla_1, medulla_2, hemibrain, gala, celegans, fibroblast]
     factor: [2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]
     thickness: [0, 1]

@@ -18,7 +18,6 @@ from emdiffuse.cli.options import READING_KEYS, VoxelSizeOption, reading_options
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.paths import local_path
 
 
 @app.command(rich_help_panel=TOOLS_PANEL)
@@ -91,36 +90,3 @@ def align(
         warn_if_given(context, ["method", "drift"], "the transforms are given")
     options = StackOptions(method, transforms=transforms, reading=reading, voxel_size=size, drift=drift)
     align_stack(moving, fixed, options)
-
-
-@app.command(rich_help_panel=TOOLS_PANEL)
-def train_raft(
-    out: Annotated[Path, typer.Argument(metavar="OUT", help="Weights to write (.safetensors).")],
-    stack: Annotated[
-        list[Path] | None, typer.Option(help="A TIFF of a volume or of separate images; may be repeated.")
-    ] = None,
-    pair: Annotated[
-        list[str] | None,
-        typer.Option(
-            help="Registered TIFFs of one field, as NOISY,CLEAN; may be repeated.", metavar="NOISY,CLEAN"
-        ),
-    ] = None,
-    minutes: Annotated[float, typer.Option(min=0, help="Training time; a restart resumes.")] = 45,
-    batch: Annotated[int, typer.Option(min=1, help="Crops per step.")] = 4,
-    seed: Annotated[int, typer.Option(help="Random seed of weights and crops.")] = 0,
-    overwrite: OverwriteOption = False,
-) -> None:
-    """Train the optical flow (RAFT) on your own micrographs, with synthetic deformations."""
-    from emdiffuse.training.raft_training import RaftSettings, read_sources
-    from emdiffuse.training.raft_training import train_raft as run
-
-    require_outputs(out)
-    pairs = []
-    for text in pair or []:
-        noisy, _, clean = text.partition(",")
-        if not clean:
-            raise ConfigError(f"--pair: '{text}' is not of the form NOISY,CLEAN")
-        pairs.append((local_path(noisy), local_path(clean)))
-    inputs = [*(stack or []), *(path for paths in pairs for path in paths)]
-    recipe = RaftSettings(minutes=minutes, batch=batch, seed=seed)
-    run(read_sources(stack or [], pairs), out, recipe, inputs)

@@ -169,6 +169,8 @@ LOSSES = Registry(
         "even": "emdiffuse.core.flow:noise_balanced_loss",
     },
 )
+PRETRAINING = Registry("part of the pretraining", "emdiffuse.pretraining", {})
+"""The code behind the keys that only our own pretraining uses, which the repository has as a plug-in."""
 
 
 def plugin_files() -> list[str]:

@@ -20,7 +20,7 @@ Conventions
   part (`held_out`).
 * A patch whose standard deviation is below `origins.MIN_PATCH_STD` is blank, and is discarded, as is one that
   reaches into padding or beyond a tissue mask.
-* Gaps that are simulated during training (`training.examples`) need whole cubes of a volume. Those of
+* Gaps that are simulated during training (`pretraining.examples`) need whole cubes of a volume. Those of
   dataset n are in the array ``blocks_n``.
 * The store may also hold blocks of real, thick `sections`.
 """

@@ -64,6 +64,8 @@ MAX_BLOCKS = 8
 """Largest number of these blocks per volume."""
 BLOCK_SCALE_RANGE = (0.55, 3.2)
 """Range of the voxel sizes to which blocks are resampled, relative to their own."""
+MAX_GAP_NARROWING = 0.8
+"""A rotated block gets a fractional slice spacing, up to this many pixels less than its whole factor."""
 
 
 class GapSource(VolumeSource):

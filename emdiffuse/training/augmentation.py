@@ -27,14 +27,10 @@ from torch import Tensor
 
 from emdiffuse.config import Augmentation
 from emdiffuse.config.augmentation import ScanNoise
-from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.process import Draws
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
-from emdiffuse.decision.decision import are_distant
 from emdiffuse.models.filters import reproducible_gaussian
-from emdiffuse.models.inference import load_cached_model
-from emdiffuse.restoration.corrections.denoising import fuse_tensors
 
 MAX_NEIGHBOUR_WEIGHT_X = 0.6
 """Largest weight of the left and right neighbours of a pixel in correlated noise."""
@@ -46,12 +42,6 @@ STREAKED_FRACTION = 0.1
 """Fraction of examples whose scan lines get random brightness offsets."""
 MAX_STREAK_RATIO = 0.4
 """Largest standard deviation of these offsets, relative to the noise."""
-CLEAN_DENOISED_FRACTION = 0.4
-"""Fraction of the undisturbed gaps that are denoised."""
-NOISY_DENOISED_FRACTION = 0.8
-"""Fraction of the disturbed gaps that are denoised."""
-PARTIAL_DENOISING_FRACTION = 0.15
-"""Fraction of the denoised gaps in which only some slices are denoised."""
 
 
 class RandomColumn(IntEnum):
@@ -203,34 +193,3 @@ def add_scan_noise(condition: Tensor, settings: ScanNoise, draws: Draws) -> Tens
     # Scale to a log-uniform level; the range of intensities is 2.
     low, high = settings.level
     return condition + 2 * low * (high / low) ** level * noise
-
-
-def denoise_some_gaps(slices: Tensor, clean: Tensor, factors: Tensor, denoiser: str, draws: Draws) -> Tensor:
-    """Denoise a random subset of gaps, and return the condition (N, 8, H, W): slices, then what was removed.
-
-    This imitates the denoising step of a restoration. That step mistakes some fine tissue for noise and
-    misses some noise, and users can force or forbid it. So any gap may be denoised or not, which makes the
-    network insensitive to that decision.
-
-    * slices, clean: (N, 4, H, W), the real slices with and without disturbances.
-    * factors: (N,), their anisotropy factors.
-    * denoiser: name or folder of the denoising model.
-    """
-    denoise_draw, partial_draw = draws.uniform(2).T
-    is_clean = (slices == clean).flatten(1).all(1)
-    chosen = denoise_draw < torch.where(is_clean, CLEAN_DENOISED_FRACTION, NOISY_DENOISED_FRACTION)
-    # In a partly denoised gap, each slice is skipped with a probability of one half: (N, 4).
-    is_skipped = (partial_draw < PARTIAL_DENOISING_FRACTION)[:, None] & (draws.uniform(slices.shape[1]) < 0.5)
-    model = load_cached_model(model_folder(denoiser), str(slices.device))
-    denoised = slices.clone()
-    for gap in chosen.nonzero().flatten().tolist():
-        stack = slices[gap]
-        distinct = [z for z in range(len(stack)) if z == 0 or not stack[z].equal(stack[z - 1])]
-        is_alone = are_distant(float(factors[gap]))
-        for z in distinct:
-            # `fuse_tensors` denoises the first slice of its input with the help of the others.
-            nearest_first = [z] if is_alone else sorted(distinct, key=lambda n: abs(n - z))
-            result = stack[z] if is_skipped[gap, z] else fuse_tensors(model, stack[nearest_first]).denoised
-            # Also fill all later slices, so that a repeated slice stays a copy; distinct ones overwrite this.
-            denoised[gap, z:] = result
-    return torch.cat([denoised, slices - denoised], 1)

@@ -9,10 +9,10 @@ Conventions
   nor the number of processes that share a batch changes them.
 * Patches are cropped (`training.crops`) and augmented on the device of the network, whatever the size of the
   store. Only the noise of augmentation differs between devices, because of their generators.
-* With the setting `examples`, threads simulate examples in advance on the CPU (`training.examples`).
+* With the setting `examples`, threads simulate examples in advance on the CPU (`pretraining.examples`).
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
@@ -22,15 +22,15 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.config import Augmentation, Model
+from emdiffuse.config.registry import PRETRAINING
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.process import Draws
 from emdiffuse.models.devices import upload
 from emdiffuse.models.microscope import disturb_gaps
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.threads import map_in_order, thread_count
-from emdiffuse.training.augmentation import RANDOM_COLUMN_COUNT, add_scan_noise, augment, denoise_some_gaps
+from emdiffuse.training.augmentation import RANDOM_COLUMN_COUNT, add_scan_noise, augment
 from emdiffuse.training.crops import CPU, CropSampler, PatchCrop
-from emdiffuse.training.examples.mixture import draw_examples
 from emdiffuse.training.lateral import slice_axis
 
 MAX_WORKERS = 16
@@ -45,7 +45,7 @@ AUGMENTATION_STREAM = 5
 MICROSCOPE_STREAM = 7  # disturbances and scan noise
 CROPS_STREAM = 8  # positions of crops
 SECTIONS_STREAM = 9  # `training.sections`
-EXAMPLES_STREAM = 20  # `training.examples`
+EXAMPLES_STREAM = 20  # `pretraining.examples`
 SIMULATED_NOISE_STREAM = 21  # which pairs get simulated noise instead of their own
 
 
@@ -90,7 +90,8 @@ def _raw_examples(
     """Return the examples of some slots before augmentation; simulated ones are on the CPU."""
     crops = CropSampler(patches, model, step)
     if model.examples:
-        return draw_examples(crops, model, stream_seed(model.training.seed, step, EXAMPLES_STREAM), slots)
+        draw: Callable[..., tuple[Batch, Tensor]] = PRETRAINING.load("examples")
+        return draw(crops, model, stream_seed(model.training.seed, step, EXAMPLES_STREAM), slots)
     chosen = crops_of_step(patches, model, step)
     return crops.cut([chosen[slot] for slot in slots], device)
 
@@ -140,7 +141,8 @@ def _simulate_microscope(batch: Batch, is_clean: Tensor, settings: Augmentation,
         configured = None if settings.disturbances is True else settings.disturbances
         condition = disturb_gaps(condition, batch.thickness, draws, configured)
     if settings.denoiser:
-        condition = denoise_some_gaps(condition, batch.condition, batch.factor, settings.denoiser, draws)
+        denoise = PRETRAINING.load("augmentation.denoiser")
+        condition = denoise(condition, batch.condition, batch.factor, settings.denoiser, draws)
     if settings.scan_noise is not None:
         condition = torch.where(is_clean, add_scan_noise(condition, settings.scan_noise, draws), condition)
     return batch._replace(condition=condition)

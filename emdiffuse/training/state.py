@@ -52,11 +52,11 @@ from emdiffuse.models.specs import (
     UnetSpec,
 )
 from emdiffuse.patches.cut import PatchStore
+from emdiffuse.patches.gaps import MAX_GAP_NARROWING
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training import checkpoints
 from emdiffuse.training.earlier_states import spec_of_saved_run, upgrade_training_state
-from emdiffuse.training.examples.gaps import MAX_GAP_NARROWING
 from emdiffuse.training.feed import read_batch
 from emdiffuse.training.optimizers import new_optimizer
 from emdiffuse.training.sections import SectionLoss

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import simulated
+import tifffile
 import torch
 import yaml
 from helpers import ROOT
@@ -25,9 +26,8 @@ from emdiffuse.runtime.errors import ModelError
 @pytest.fixture
 def load(tmp_path, monkeypatch):
     """A function that imports a program, which then works in an empty folder."""
-    monkeypatch.syspath_prepend(ROOT / "pretraining")
     monkeypatch.chdir(tmp_path)
-    yield importlib.import_module
+    yield lambda name: importlib.import_module(f"pretraining.{name}")
     logging.getLogger("emdiffuse").handlers.clear()
 
 
@@ -109,3 +109,23 @@ def test_small_denoiser_learns_one_part_at_a_time(part, trained, load, tmp_path,
     assert all(values.isfinite().all() for values in weights.values())
     assert any(name.startswith(trained) for name in changed)
     assert any(name.startswith("mean.") for name in changed) == (part == "mean")
+
+
+def test_flow_is_trained_on_stacks_and_pairs(load, specimen, monkeypatch):
+    program = load("train_raft")
+    monkeypatch.setattr(program, "VALIDATION_SAMPLES", 1)
+    tifffile.imwrite("a.tif", specimen[:2], photometric="minisblack")
+    run(
+        program,
+        "flow.safetensors",
+        "--stack",
+        "a.tif",
+        "--pair",
+        "a.tif",
+        "a.tif",
+        "--minutes",
+        0.001,
+        "--batch",
+        1,
+    )
+    assert all(values.isfinite().all() for values in load_file("flow.safetensors").values())

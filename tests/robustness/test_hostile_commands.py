@@ -68,8 +68,6 @@ GOOD = {
     "check-dataset": ["check-dataset", "no.ome.zarr", "gaps", "check.json", "--settings", RESTORATION],
     "adapt": "adapt no.tif --out adapted --model gaps --minutes 0.01 --seed 0 --device cpu",
     "align": "align scan.tif no.tif aligned.tif --scale 1 --weights shipped",
-    "train-raft": "train-raft flow.safetensors --stack no.tif --pair no.tif,no.tif --minutes 0.001 --batch 1 "
-    "--seed 0",
     "import-weights": "import-weights model --task emdiffuse-n --out imported",
     "export": "export thin.ome.zarr exported --format precomputed --factor 3 --license MIT --side 64",
     "provenance": "provenance volume.ome.zarr",

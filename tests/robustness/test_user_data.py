@@ -31,7 +31,7 @@ from emdiffuse.runtime.files.additions import METADATA_BACKUP
 from emdiffuse.runtime.files.atomic import atomic_folder, swap_in
 from emdiffuse.runtime.files.replacing import overwrite_option
 from emdiffuse.stores.volume import write_group
-from emdiffuse.training.raft_training import RaftSettings, read_sources, train_raft
+from pretraining.train_raft import RaftSettings, read_sources, train_raft
 
 NOISE = Degrade(dataset="a", noise={"electrons": 20})
 SIZE = (10.0, 10.0, 10.0)

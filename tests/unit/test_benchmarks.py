@@ -140,11 +140,10 @@ def test_linear_interpolation_reproduces_a_ramp():
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.stem)
 def test_script_of_shipped_models_starts_and_is_documented(script, monkeypatch, capsys):
-    monkeypatch.setattr(sys, "path", [str(script.parent), *sys.path])
     monkeypatch.setattr(sys, "argv", [str(script), "--help"])
     text = help_of(lambda: runpy.run_path(str(script), run_name="__main__"), capsys)
     docstring = ast.get_docstring(ast.parse(script.read_text(encoding="utf-8")))
-    command = f"python {script.relative_to(ROOT).as_posix()}"
+    command = f"python -m pretraining.{script.stem}"
     assert re.search(rf"^    .*\b{command}", docstring, re.M), "its docstring lacks its command"
     assert "".join(docstring.splitlines()[0].split()) in "".join(text.split())
     assert command in (ROOT / "config/pretrained/README.md").read_text(encoding="utf-8")

@@ -15,6 +15,7 @@ import tifffile
 import torch
 import zarr
 from exhaustive import subset
+from helpers import ROOT
 from numpy.typing import NDArray
 from pydantic import BaseModel
 from safetensors.torch import load_file, save_file
@@ -167,6 +168,7 @@ OF_MEAN: Values = {**OF_PAIRS, "network": {**NETWORK, "mean": NETWORK}}
 OF_UNET: Values = {**MODEL, "network": {**NETWORK, "architecture": "unet", "channels": 32}}
 OF_TWO: Values = {**MODEL, "datasets": ["iso", "iso2"]}
 
+PRETRAINING: Values = {"plugins": [str(ROOT / "pretraining/plugin.py")]}
 MODELS: dict[str, tuple[Values, Any]] = {
     "task": (MODEL, "vemdiffuse-a"),
     "datasets": (MODEL, ["iso2"]),
@@ -186,15 +188,18 @@ MODELS: dict[str, tuple[Values, Any]] = {
     "patches.published_range": (OF_UNET, True),
     "patches.measured_planes": ({**OF_PLANES, "network": OF_UNET["network"]}, True),
     "examples.simulated": (
-        {**OF_TWO, "examples": {"simulated": {"iso": 1, "iso2": 1}}},
+        {**OF_TWO, **PRETRAINING, "examples": {"simulated": {"iso": 1, "iso2": 1}}},
         {"iso": 1, "iso2": 9},
     ),
-    "examples.recorded": (OF_TWO, {"iso2": 1}),
-    "examples.heavy": (OF_PAIRS, {"pairs": 1}),
-    "examples.teacher": ({**OF_PAIRS, "examples": {"recorded": {"pairs": 1}}}, "emdiffuse-n@10"),
+    "examples.recorded": (OF_TWO | PRETRAINING, {"iso2": 1}),
+    "examples.heavy": (OF_PAIRS | PRETRAINING, {"pairs": 1}),
+    "examples.teacher": (
+        {**OF_PAIRS, **PRETRAINING, "examples": {"recorded": {"pairs": 1}}},
+        "emdiffuse-n@10",
+    ),
     "augmentation.noise": (MODEL, 0.1),
     "augmentation.disturbances.noise": (MODEL, 0.05),
-    "augmentation.denoiser": (MODEL, "emdiffuse-n@10"),
+    "augmentation.denoiser": (MODEL | PRETRAINING, "emdiffuse-n@10"),
     "network.channels": (MODEL, 16),
     "network.mean.channels": (OF_MEAN, 16),
     "training.batch": (MODEL, 3),  # not `steps`: more of them continue a training, whose rate has decayed

@@ -4,7 +4,7 @@
   components are (y, x) in pixels. (Internally, networks use (x, y).)
 * The network is torchvision's `raft_small` or `raft_large` (Teed & Deng 2020, "RAFT", ECCV); a gray image,
   normalised by its own median and spread, is repeated in the three channels.
-* Weights are "shipped" (`raft_small`, trained by `emdiffuse train-raft`; see the card beside them),
+* Weights are "shipped" (`raft_small`, trained by `pretraining.train_raft`; see the card beside them),
   "torchvision" (its published `raft_small`, downloaded once), or a path: safetensors, or a state
   dictionary with torchvision's names, read with ``weights_only=True``.
 """

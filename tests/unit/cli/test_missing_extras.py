@@ -39,7 +39,6 @@ def folder(specimen, tmp_path, monkeypatch):
         ("pairs", "init run --raw pairs --yes"),
         ("pairs", "adapt pairs --out mine"),
         ("pairs", "align scan.tif slow_scan.tif out.tif"),
-        ("pairs", "train-raft flow.safetensors --stack sbf.tif"),
         ("formats", "enhance sbf.mrc out.tif"),
         ("formats", "enhance sbf.tif out.mrc --instrument sbf-sem"),
         ("formats", "enhance scan.tif out.h5"),

@@ -43,7 +43,6 @@ def test_options_give_the_same_voxels_as_keywords(settings, specimen):
         ("export linear b.pt2 --no-labels", "do not apply to a model"),
         ("export a.tif b.tif --range 1,9", "add `--bits 8`"),
         ("export a.tif b.tif --bits 12", "neither 8 nor 16"),
-        ("train-raft out --pair b", "not of the form NOISY,CLEAN"),
     ],
 )
 def test_option_that_does_not_suit_the_rest_of_the_command_is_refused(line, problem):

@@ -256,7 +256,6 @@ baselines <thin.ome.zarr> <a.ome.zarr> <baselines.json> --task vemdiffuse-i
 evaluate <run/restored.ome.zarr> <thin.ome.zarr> <a.ome.zarr> <metrics.json> --baselines <baselines.json>
 check-dataset <thin.ome.zarr> <baseline> <check.json> --settings "{dataset: thin, model: m}"
 report <results> <experiments> <report.html> --settings @<config.yaml>
-train-raft <raft.safetensors> --stack <large.tif> --pair <large.tif>,<large.tif> --minutes 0.001 --batch 1
 view <out/slices.ome.zarr>
 samples <samples>
 """
@@ -356,7 +355,6 @@ def run(specimen, small_model, image_models, tmp_path_factory):
     def run(spelling):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("emdiffuse.viewing.browser.wait", lambda: None)
-            patch.setattr("emdiffuse.training.raft_training.VALIDATION_SAMPLES", 1)
             # Simulating these takes seconds; the islet remains.
             for kind in ("_image_samples", "_volume_samples"):
                 patch.setattr(f"emdiffuse.acquisition.samples.{kind}", tuple)

@@ -104,9 +104,7 @@ CALLERS = {
     "restoration/running/prediction.py": "emdiffuse-n",
     "restoration/running/prepared.py": "neighbours",
     "restoration/running/removal_probes.py": "measures the bound",
-    "evaluation/checks/stack_denoising.py": "adapt",
     "enhance/choosing.py": "adapt",
-    "training/augmentation.py": "makes the input of a network",
     "training/sections.py": "makes the input of a network",
 }
 """The modules that can run a denoiser, each with its column, or the reason why it needs none."""

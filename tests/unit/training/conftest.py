@@ -7,6 +7,7 @@ import simulated
 from helpers import raw_file, write_pairs, write_volume
 from learning import tiny_model
 
+import pretraining  # noqa: F401 (it registers the code for `examples`)
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.progress import logger
 

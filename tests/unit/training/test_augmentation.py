@@ -11,14 +11,13 @@ from scipy.ndimage import gaussian_filter
 from emdiffuse.config import Augmentation
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.core.process import Draws
-from emdiffuse.training import augmentation
 from emdiffuse.training.augmentation import (
     RANDOM_COLUMN_COUNT,
     RandomColumn,
     add_scan_noise,
     augment,
-    denoise_some_gaps,
 )
+from pretraining.examples.denoised import denoise_some_gaps
 
 
 def gap(seed=0):
@@ -206,8 +205,8 @@ def denoised(monkeypatch):
         assert torch.equal(result + removed, slices)
         return Counter(map(tuple, result.flatten(1).tolist()))
 
-    monkeypatch.setattr(augmentation, "load_cached_model", lambda *_: None)
-    monkeypatch.setattr(augmentation, "fuse_tensors", list_of_slices)
+    monkeypatch.setattr("pretraining.examples.denoised.load_cached_model", lambda *_: None)
+    monkeypatch.setattr("pretraining.examples.denoised.fuse_tensors", list_of_slices)
     return results
 
 

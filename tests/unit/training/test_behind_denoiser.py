@@ -21,8 +21,8 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.training.augmentation import denoise_some_gaps
 from emdiffuse.training.train import train
+from pretraining.examples.denoised import denoise_some_gaps
 
 DENOISER = "emdiffuse-n@10"
 SETTINGS = {

@@ -5,17 +5,19 @@ import pytest
 import simulated
 import torch
 from helpers import ROOT, write_pairs, write_volume
-from learning import model_settings
+from learning import model_settings, tiny_model
 
 from emdiffuse.config import Config, Model
+from emdiffuse.config.registry import Registry
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import SHIPPED_TASKS
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.training.examples.images import GREY_LEVELS_PER_UNIT, CoarseScanSimulator, ScanSimulator
 from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.provenance import training_provenance
+from emdiffuse.training.train import train
+from pretraining.examples.images import GREY_LEVELS_PER_UNIT, CoarseScanSimulator, ScanSimulator
 
 
 def changed(model, **keys):
@@ -110,3 +112,12 @@ def test_shares_enter_the_provenance_but_names_do_not(tiny_gaps):
 def test_impossible_examples_are_refused(keys, message):
     with pytest.raises(ConfigError, match=message):
         changed(model_settings(), **keys)
+
+
+def test_examples_without_their_plug_in_are_refused_before_any_file_is_written(
+    tiny_pairs, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("emdiffuse.training.run.PRETRAINING", Registry("part", "nothing", {}))
+    with pytest.raises(ConfigError, match=r"`examples` .*pretraining/plugin\.py"):
+        train(tiny_pairs, tiny_model(examples={"recorded": {"a": 1}}), "m", tmp_path / "m", "cpu")
+    assert not (tmp_path / "m").exists()

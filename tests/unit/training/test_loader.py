@@ -1,6 +1,7 @@
 """The threads that simulate batches, and the time that is announced."""
 
 import threading
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -8,6 +9,7 @@ from learning import tiny_model
 
 from emdiffuse.config import Training
 from emdiffuse.config.models import Examples
+from emdiffuse.config.registry import PRETRAINING
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.training import convergence, feed
 
@@ -17,7 +19,7 @@ def test_loader_draws_with_as_many_threads_as_were_requested(tiny_gaps, monkeypa
     monkeypatch.setenv("OMP_NUM_THREADS", str(cores))
     together, threads = threading.Barrier(cores, timeout=60), set()
 
-    draw = feed.draw_examples
+    draw = PRETRAINING.load("examples")
 
     def watched(*arguments):
         if threading.current_thread() not in threads:
@@ -25,7 +27,7 @@ def test_loader_draws_with_as_many_threads_as_were_requested(tiny_gaps, monkeypa
             together.wait()
         return draw(*arguments)
 
-    monkeypatch.setattr(feed, "draw_examples", watched)
+    monkeypatch.setattr(feed, "PRETRAINING", SimpleNamespace(load=lambda key: watched))
     model = tiny_model("vemdiffuse-i").but(examples=Examples(recorded={"a": 1}))
     examples = feed.batches(PatchStore(tiny_gaps), model, np.arange(1), 0)
     next(examples)

@@ -22,10 +22,10 @@ from emdiffuse.models.sharing import load_posterior_mean
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.crops import CropSampler
-from emdiffuse.training.examples.mixture import draw_examples
 from emdiffuse.training.recipes import fine_tuning_recipe
 from emdiffuse.training.state import network_spec, new_state
 from emdiffuse.training.train import train
+from pretraining.examples.mixture import draw_examples
 
 SMALL = {"channels": 8, "multipliers": [1, 1], "blocks": 1}
 MODEL = "emdiffuse-n"

@@ -12,10 +12,10 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import MeanSpec, NativeSpec, Unet3dSpec, UnetSpec
 from emdiffuse.patches.cut import PatchStore
+from emdiffuse.patches.gaps import MAX_GAP_NARROWING
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
 from emdiffuse.training import checkpoints
 from emdiffuse.training.earlier_states import saved_weight_names
-from emdiffuse.training.examples.gaps import MAX_GAP_NARROWING
 from emdiffuse.training.state import load_saved_state, network_spec, new_state, save_state
 
 CPU = torch.device("cpu")

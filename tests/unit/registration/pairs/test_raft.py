@@ -13,7 +13,7 @@ from emdiffuse.imaging.warping import normalise_contrast
 from emdiffuse.registration.pairs.raft import OpticalFlow, load_raft
 from emdiffuse.registration.provenance import SHIPPED_WEIGHTS
 from emdiffuse.runtime.errors import ConfigError, DataError, ModelError
-from emdiffuse.training.raft_training import (
+from pretraining.train_raft import (
     RaftSettings,
     read_sources,
     train_raft,

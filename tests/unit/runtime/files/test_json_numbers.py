@@ -27,7 +27,6 @@ NOT_WRITTEN = {
     "project/running/data/snapshot.py": "handed to the jobs of a run",
     "readers/selection.py": "text of another format's metadata",
     "readers/chunked.py": "text of another format's metadata",
-    "training/raft_training.py": "hashed",
     "stores/provenance.py": "hashed, or printed",
     "writers/hdf5.py": "text of another format's metadata",
     "writers/tiff.py": "text of another format's metadata",

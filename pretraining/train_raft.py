@@ -1,5 +1,7 @@
 """Train RAFT, a network for optical flow, on electron micrographs with synthetic smooth deformations.
 
+    python -m pretraining.train_raft OUT.safetensors --stack VOLUME.tif --pair NOISY.tif CLEAN.tif
+
 * A sample is cut from one region of a source: ``moving`` directly (rotated, mirrored, scaled at random),
   ``fixed`` through a smooth random flow, so that ``moving(p + flow(p))`` is ``fixed(p)`` exactly.
   Both are interpolated once, and degraded separately: blur, contrast, noise, mostly stronger in one of them.
@@ -10,9 +12,11 @@
   deformations.
 """
 
+import argparse
 import copy
 import hashlib
 import json
+import logging
 import math
 import time
 from collections.abc import Iterable, Sequence
@@ -30,7 +34,7 @@ from torch import Tensor
 from emdiffuse.imaging.warping import MAX_REMAP_SIDE, gaussian_blur, normalise_contrast
 from emdiffuse.readers import open_source
 from emdiffuse.registration.pairs.raft import FLOW_ITERATIONS, as_network_input, build_raft
-from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError
 from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.outputs import require_replaceable_file
@@ -188,7 +192,7 @@ def train_raft(
     The checkpoint stays next to `out` until training ends. `inputs` are protected from being overwritten.
     """
     if not sources:
-        raise ConfigError("train-raft: there are no images to train on; give --stack or --pair")
+        raise ConfigError("there are no images to train on; give --stack or --pair")
     if out.suffix.lower() != ".safetensors":
         raise ConfigError(
             f"{out}: weights are written as safetensors; choose a name that ends in .safetensors"
@@ -302,3 +306,29 @@ def read_sources(stacks: Sequence[Path], pairs: Sequence[tuple[Path, Path]]) -> 
 def _read_stack(path: Path) -> NDArray[Any]:
     slices = open_source(str(path))
     return slices.read(0, slices.shape[0])
+
+
+def main() -> None:
+    """Read the command line."""
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("out", type=Path, help="The weights to write (.safetensors).")
+    repeated: dict[str, Any] = {"type": Path, "action": "append", "default": []}
+    parser.add_argument("--stack", help="A TIFF of a volume or of separate images.", **repeated)
+    parser.add_argument("--pair", nargs=2, help="Two registered TIFFs of one field.", **repeated)
+    parser.add_argument("--minutes", type=float, default=45, help="Training time; a restart resumes.")
+    parser.add_argument("--batch", type=int, default=4, help="Crops per step.")
+    parser.add_argument("--seed", type=int, default=0, help="Random seed of weights and crops.")
+    options = parser.parse_args()
+    if options.batch < 1:
+        parser.error("--batch must be 1 or more")
+    logging.basicConfig(level=logging.INFO, format="%(message)s")
+    recipe = RaftSettings(minutes=options.minutes, batch=options.batch, seed=options.seed)
+    inputs = [*options.stack, *(path for pair in options.pair for path in pair)]
+    try:
+        train_raft(read_sources(options.stack, options.pair), options.out, recipe, inputs)
+    except EmdiffuseError as error:
+        parser.exit(1, f"error: {error}\n")
+
+
+if __name__ == "__main__":
+    main()

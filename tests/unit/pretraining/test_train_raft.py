@@ -9,9 +9,9 @@ import torch
 from safetensors import safe_open
 from scipy.ndimage import gaussian_filter, map_coordinates
 
+import pretraining.train_raft as raft_training
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError
-from emdiffuse.training import raft_training
-from emdiffuse.training.raft_training import MicrographSource, RaftSettings, draw_sample, train_raft
+from pretraining.train_raft import MicrographSource, RaftSettings, draw_sample, train_raft
 
 
 def generators(count):
@@ -179,7 +179,8 @@ def test_validation_reports_the_end_point_error_beside_that_of_no_flow(raft):
     assert len(raft.samples) == 25
 
 
-def test_training_follows_the_clock_and_resumes_to_the_same_weights(raft, tmp_path, log):
+def test_training_follows_the_clock_and_resumes_to_the_same_weights(raft, tmp_path, caplog):
+    caplog.set_level("INFO", "emdiffuse")
     recipe = RaftSettings(minutes=2, batch=1, rate=0.1)
     train_raft(SOURCES, whole := tmp_path / "new/whole.safetensors", recipe)
     rates = list(raft.rates)
@@ -188,7 +189,7 @@ def test_training_follows_the_clock_and_resumes_to_the_same_weights(raft, tmp_pa
     strengths = [strength for _, strength, _ in training]
     assert 0 < strengths[0] < strengths[1] < strengths[-1] == 1
     assert len({*training}) == 6 and len({*raft.samples}) == 6 + 24  # the same held-out pairs twice
-    assert "step 4, 1 min: loss 10." in log.text and "step 6, 2 min: loss " in log.text
+    assert "step 4, 1 min: loss 10." in caplog.text and "step 6, 2 min: loss " in caplog.text
     with safe_open(whole, "pt") as file:
         assert file.metadata()["network"] == "raft_small"
         flow = file.get_tensor("flow")
@@ -199,7 +200,7 @@ def test_training_follows_the_clock_and_resumes_to_the_same_weights(raft, tmp_pa
         train_raft(SOURCES, resumed := tmp_path / "resumed.safetensors", recipe)
     raft.fail_after, raft.rates = None, []
     train_raft(SOURCES, resumed, recipe)
-    assert raft.rates == rates[4:] and "step 6, 2 min" in log.messages[-1]
+    assert raft.rates == rates[4:] and "step 6, 2 min" in caplog.messages[-1]
     with safe_open(resumed, "pt") as file:
         assert torch.equal(file.get_tensor("flow"), flow)
     assert not list(tmp_path.rglob(".*"))

@@ -25,8 +25,8 @@ from emdiffuse.models.inference import load_cached_model
 from emdiffuse.patches.origins import Patch
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.training.crops import CropSampler
-from emdiffuse.training.examples.gaps import simulated_gap
-from emdiffuse.training.examples.images import CoarseScanSimulator, Pair, ScanSimulator, weighted_choice
+from pretraining.examples.gaps import simulated_gap
+from pretraining.examples.images import CoarseScanSimulator, Pair, ScanSimulator, weighted_choice
 
 Example = tuple[Patch, float, float]
 """A patch, with its anisotropy factor and slice thickness."""

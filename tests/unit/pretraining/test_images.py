@@ -7,7 +7,7 @@ from scipy.ndimage import gaussian_filter
 from scipy.stats import skew
 
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.training.examples.images import CoarseScanSimulator, ScanSimulator, weighted_choice
+from pretraining.examples.images import CoarseScanSimulator, ScanSimulator, weighted_choice
 
 SIDE = 32
 SMOOTH = gaussian_filter(np.random.default_rng(99).normal(size=(SIDE, SIDE)), 1.5)

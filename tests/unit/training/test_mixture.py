@@ -17,8 +17,8 @@ from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.stores.facts import LateralPlanes
 from emdiffuse.training import feed
 from emdiffuse.training.crops import CropSampler
-from emdiffuse.training.examples import mixture
 from emdiffuse.training.lateral import SliceAxis, slice_axis
+from pretraining.examples import mixture
 
 RECORDED, SIMULATED, HEAVY = 1, 2, 3
 DATASETS = {"datasets": ["a", "b", "c"]}

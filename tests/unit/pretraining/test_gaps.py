@@ -5,7 +5,7 @@ import pytest
 from learning import tiny_model
 from scipy import fft
 
-from emdiffuse.training.examples import gaps
+from pretraining.examples import gaps
 
 NOISE = np.random.default_rng(0).normal(0, 0.3, (20, 20, 20)).astype(np.float32)
 FLAT = np.zeros_like(NOISE)

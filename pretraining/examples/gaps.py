@@ -22,9 +22,9 @@ from torch import Tensor
 
 from emdiffuse.config import Model
 from emdiffuse.imaging.slabs import slab_depth
-from emdiffuse.patches.gaps import BLOCK_SCALE_RANGE, cut_gap, draw_thickness
+from emdiffuse.patches.gaps import BLOCK_SCALE_RANGE, MAX_GAP_NARROWING, cut_gap, draw_thickness
 from emdiffuse.patches.origins import Patch
-from emdiffuse.training.examples.images import weighted_choice
+from pretraining.examples.images import weighted_choice
 
 ROTATED_FRACTION = 0.5
 """Fraction of the examples that are rotated and scaled."""
@@ -38,8 +38,6 @@ SMOOTHED_FRACTION = 0.2
 """Fraction of the examples that are smoothed."""
 SMOOTHING_SIGMAS = (0.6, 1.3)
 """Range of the sigma of that smoothing, in pixels."""
-MAX_GAP_NARROWING = 0.8
-"""A rotated block gets a fractional slice spacing, up to this many pixels less than its whole factor."""
 MIN_GAP_STEPS = 4
 """Fewest fine slices per slice spacing in a rotated block, so that narrow gaps have targets near the ends."""
 LOG_STRETCH_STD = 0.15
