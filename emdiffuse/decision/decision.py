@@ -222,7 +222,9 @@ def _denoise_images(request: Request, survey: InputSurvey, model: ModelRef) -> D
     if sampler.strength == 0 or (sampler.denoise_first is False and request.instrument):
         return Denoise("none", bool(sampler.neighbours), weight=0.0)
     may_take_neighbours = bool(sampler.neighbours) or read_description(model).denoises_images
-    return Denoise("all", may_take_neighbours and _uses_neighbours(request, survey), sampler.strength)
+    neighbours = may_take_neighbours and _uses_neighbours(request, survey)
+    is_distant = neighbours and are_distant(survey.slice_distance)
+    return Denoise("all", neighbours, sampler.strength, distant_neighbours=is_distant)
 
 
 def _denoise_before_filling(request: Request, survey: InputSurvey) -> Denoise:
@@ -233,7 +235,10 @@ def _denoise_before_filling(request: Request, survey: InputSurvey) -> Denoise:
         return Denoise("none", neighbours)
     # Cubic voxels are always denoised, also if a few slices have to be filled in.
     mainly_denoises = not (has_gaps(survey.factor) or request.alone)
-    return Denoise("all" if denoises_all or mainly_denoises else "noisy", neighbours)
+    is_distant = neighbours and are_distant(survey.slice_distance)
+    return Denoise(
+        "all" if denoises_all or mainly_denoises else "noisy", neighbours, distant_neighbours=is_distant
+    )
 
 
 def _denoise_for(filler: ModelRef, request: Request) -> Denoise | None:

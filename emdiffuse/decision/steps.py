@@ -49,12 +49,14 @@ class Denoise:
     * neighbours: whether each slice is denoised together with the slices before and after it.
     * weight: that of the denoised slice in a blend with the measured one.
     * shown_in_result: false if only the model that fills the gaps sees the slices denoised.
+    * distant_neighbours: whether the user asked for neighbours that share little of the fine tissue.
     """
 
     slices: Literal["all", "noisy", "none"]
     neighbours: bool = False
     weight: float = 1.0
     shown_in_result: bool = True
+    distant_neighbours: bool = False
     name: Literal["denoise"] = "denoise"
 
 

@@ -66,7 +66,7 @@ def scan_and_result(model: RestorationModel, stack: Tensor, sampler: Sampler) ->
     description = model.description
     if description.native and not description.context:
         return stack[0], fuse_tensors(model, stack).denoised
-    sampler = Sampler(steps=1) if description.native else sampler.but(samples=1, strength=1.0)
+    sampler = Sampler(steps=1) if description.native else sampler.but(samples=1)
     white_noise = tile_noise(sampler.seed, [(0, 0, 0)], (1, stack.shape[1], stack.shape[2]), model.device)
     results, _ = model.restore(Batch.of_images(stack[None]), sampler, white_noise)
     return stack[description.context], results[0, 0]

@@ -90,12 +90,13 @@ class TypicalCell(NamedTuple):
     """The typical `power` of a scan and its `loss`; NaN if no cell shows noise.
 
     Both are (band, 1, 1), or (band, row, column) if they vary across a tile. `least_returned` is the fraction
-    of the removed part that all tissue gets back.
+    of the removed part that all tissue gets back. The first cell begins `offset` pixels (y, x) before a tile.
     """
 
     power: Tensor
     loss: Tensor
     least_returned: Tensor
+    offset: tuple[int, ...] = (0, 0)
 
 
 def erased_tissue(
@@ -108,6 +109,9 @@ def erased_tissue(
     * is_tight: whether to apply the tighter bound for coarse scans.
     """
     height, width = scan.shape
+    top, left = typical.offset if typical else (0, 0)
+    if top or left:
+        scan, restored = F.pad(torch.stack([scan, restored]), (left, 0, top, 0), mode="replicate")
     scan, restored = _as_measured(scan, restored, scale)
     cells = _cell_powers(scan, restored)
     typical = typical or _typical_cell(cells, slice_cells=cells.loss[0].numel())
@@ -129,7 +133,7 @@ def erased_tissue(
     tissue = gains.mul_(split_into_bands(scan - restored, len(gains))).sum(0)
     if scale > 1:
         tissue = _enlarge(_deblur(tissue, scale), scale)
-    return tissue[:height, :width]
+    return tissue[top : top + height, left : left + width]
 
 
 def typical_of_probes(scan: Tensor, restored: Tensor, scale: int, slice_cells: int) -> TypicalCell:

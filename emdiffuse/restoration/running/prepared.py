@@ -157,6 +157,8 @@ class SliceSource:
 
     def typical_cell(self, z: int, yx_box: Box, view: NetworkView) -> TypicalCell | None:
         """Return what the denoiser typically removes around a tile. This runs it, so `read` must not."""
+        if self.plan.denoising.distant_neighbours:  # with them, even the typical cell would lose tissue
+            return self._probes.around([z], yx_box, view)
         if self.grid.y.count == self.grid.x.count == 1 and self._is_one_tile_by_default:
             return None  # the tile is its own probe
         slices = self.with_neighbours(z)

@@ -72,14 +72,18 @@ class RemovalProbes:
 
     def around(self, slices: Sequence[int], yx_box: Box, view: NetworkView) -> TypicalCell:
         """Return what is typical at each cell of a box; `slices` are all that the model sees, in order."""
+        # The cells of an enlarged image are wider than the steps at which tiles begin.
+        offset = tuple(side.start // TILE_MULTIPLE * TILE_MULTIPLE % self.cell for side in yx_box)
+        sides = (slice(side.start - n, side.stop) for side, n in zip(yx_box, offset, strict=True))
         typicals, maps = [], []
-        for (y, along_y), (x, along_x) in product(*map(self._blocks, yx_box, self.shape, strict=True)):
+        for (y, along_y), (x, along_x) in product(*map(self._blocks, sides, self.shape, strict=True)):
             typical = self._typical.get((*slices, y, x, view), partial(self._measure, slices, (y, x), view))
             typicals.append(typical)
             maps.append(view.convert_map(along_y.outer(along_x)) * typical.power.isfinite().all())
         weights = torch.stack(maps)[:, None] / sum(maps)
-        fields = zip(*typicals, strict=True)
-        return TypicalCell(*((weights * torch.stack(field).nan_to_num()).sum(0) for field in fields))
+        *fields, _ = zip(*typicals, strict=True)
+        power, loss, least_returned = ((weights * torch.stack(field).nan_to_num()).sum(0) for field in fields)
+        return TypicalCell(power, loss, least_returned, offset[::-1] if view.transposed else offset)
 
     def _blocks(self, side: slice, length: int) -> Iterator[tuple[slice, Tensor]]:
         """Yield the blocks along an axis that reach a range of pixels, with their weights in its cells."""

@@ -8,10 +8,13 @@ import ast
 from functools import cache
 from itertools import product
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
 
 import numpy as np
 import pytest
 import tifffile
+import torch
 from made_up_plans import volume_of
 from own_models import own
 from scipy.ndimage import binary_erosion, gaussian_filter, uniform_filter, uniform_filter1d
@@ -19,9 +22,14 @@ from scipy.ndimage import binary_erosion, gaussian_filter, uniform_filter, unifo
 import emdiffuse
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder
+from emdiffuse.core.networks.unet import UNet
 from emdiffuse.evaluation.checks.dense_texture import TextureTest
 from emdiffuse.imaging.resampling import block_means
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.networks.build import build_network
+from emdiffuse.models.networks.weights import save_model
+from emdiffuse.models.specs import UnetSpec
 from emdiffuse.restoration.corrections import denoising
 from emdiffuse.restoration.planning.probes import ProbeWindow
 
@@ -35,6 +43,10 @@ def image(stack, model="emdiffuse-n", **options):
     return np.float32(emdiffuse.restore(stack[1], model, **options))
 
 
+def in_stack(stack, **options):
+    return np.float32(emdiffuse.restore(stack, voxel_size=(46, 4.6, 4.6), **options)[1])
+
+
 def between_gaps(stack, instrument, **options):
     restored = emdiffuse.restore(stack, instrument=instrument, factor=FACTOR, align=False, **options)
     depth = FACTOR if Instrument(instrument).thickness else 1
@@ -44,6 +56,21 @@ def between_gaps(stack, instrument, **options):
 @cache
 def shipped_denoiser():
     return RestorationModel.load(model_folder("emdiffuse-n"))
+
+
+def by_published_network(stack):
+    """Restore an image with a network of the authors' kind, which draws what the shipped network would."""
+
+    def predict_noise(self, x, gamma, index=None):
+        clean = torch.stack([denoising.denoise(shipped_denoiser(), scan) for scan in x[:, 0]])[:, None]
+        gamma = gamma.reshape(-1, 1, 1, 1)
+        return (x[:, 1:] - gamma.sqrt() * clean) / (1 - gamma).sqrt()
+
+    spec = UnetSpec(in_channels=2, multipliers=(1,), blocks=1)
+    description = ModelDescription(task="emdiffuse-n", network=spec, published_range=True)
+    with TemporaryDirectory() as folder, patch.object(UNet, "forward", predict_noise):
+        save_model(Path(folder), build_network(spec), description)
+        return image(stack, folder, steps=1, empty="mark")
 
 
 def in_windows_of_check(stack):
@@ -66,10 +93,11 @@ PATHS = {
     "emdiffuse-n": image,
     "emdiffuse-r": lambda stack: block_means(image(stack, "emdiffuse-r"), 2),
     "a user's denoiser": lambda stack: image(stack, own("own-denoiser")),
+    "a published network": by_published_network,
     "a sample": lambda stack: image(stack, texture=0.3, steps=2),
     "a viewer's tiles": lambda stack: image(stack, tile=256),
-    "a stack": lambda stack: np.float32(emdiffuse.restore(stack, voxel_size=(46, 4.6, 4.6))[1]),
-    "neighbours": lambda stack: np.float32(emdiffuse.restore(stack, neighbours=True)[1]),
+    "a stack": in_stack,
+    "neighbours": lambda stack: in_stack(stack, neighbours=True),
     "fib-sem": lambda stack: between_gaps(stack, "fib-sem", denoise_first=True),
     "sbf-sem": lambda stack: between_gaps(stack, "sbf-sem"),
     "serial-sections": lambda stack: between_gaps(stack, "serial-sections"),
@@ -93,9 +121,6 @@ OTHER_LIMITS = {
     # A sample adds grain on purpose.
     ("a sample", "empty resin"): 7,
     # These sections share almost nothing, so by default they are denoised alone.
-    ("neighbours", "cloud of vesicles"): 0.3,
-    ("neighbours", "mitochondrion"): 0.3,
-    ("neighbours", "microtubules"): 0.35,
     ("neighbours", "empty resin"): 4,
     ("neighbours", "noisier tile"): 2,
 }

@@ -117,7 +117,7 @@ def test_each_slice_is_denoised_once_across_slabs_and_gaps_of_two_depths(specime
         restore(plan, 1, 1)
     assert plan.grid.x.count > 2 and plan.shape[0] > 2 * SHARD[0]
     seen, *_ = inputs_of.values()  # by the first layer of the denoiser
-    probes = 3  # in each slice
+    probes = 1  # the mosaic of each slice
     assert len(seen) == len(set(seen)) == 20 * (plan.grid.y.count * plan.grid.x.count + probes)
 
 
