@@ -239,7 +239,7 @@ def membranes(slices, drift, noise, side=640):
     ("name", "stack", "sampler", "launches", "waits"),
     [
         ("vemdiffuse", (5, 3, 3), {"denoise_first": False}, 300, 4),
-        ("emdiffuse-n", (4, 0, 25), {"neighbours": False}, 144, 2),
+        ("emdiffuse-n", (4, 0, 25), {"neighbours": False}, 144, 2.5),
         ("emdiffuse-n", (7, 0, 25), {"neighbours": True}, 400, 6),
     ],
 )
