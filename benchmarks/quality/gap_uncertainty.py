@@ -95,7 +95,7 @@ def hidden_vesicles(model: str) -> tuple[int, float, float]:
     kept = specimen.image[::WIDE_GAP]
     slices = to_uint8(kept + np.random.default_rng(0).normal(0, 4, kept.shape))
     middles = np.s_[WIDE_GAP // 2 :: WIDE_GAP]
-    restored = emdiffuse.restore(slices, model, factor=WIDE_GAP, uncertainty=True)
+    restored = emdiffuse.restore(slices, model, factor=WIDE_GAP, uncertainty=True, align=False)
     uncertainty = np.asarray(restored.uncertainty)[middles]
     inside, outside = hidden[middles], specimen.structures[middles] == Structure.CYTOPLASM
     first, second = (

@@ -35,6 +35,6 @@ def main(
 
 
 def score(truth: Images, model: str, factor: int) -> float:
-    restored = np.asarray(emdiffuse.restore(truth[::factor], model, factor=factor))
+    restored = np.asarray(emdiffuse.restore(truth[::factor], model, factor=factor, align=False))
     generated = [z for z in range(len(restored)) if z % factor]
     return psnr(restored[generated], truth[generated], 255)

@@ -91,7 +91,8 @@ def disturbances_of(stack: Images) -> tuple[float, ...]:
 def restorations(stack: Images, factor: int, models: Sequence[str]) -> dict[str, Images]:
     grid = SliceGrid(len(stack), Fraction(factor), thickness=Fraction(1))
     volumes = {"cubic": interpolate(stack, grid, range(grid.length), "cubic")}
-    volumes |= {model: emdiffuse.restore(stack, model, factor=factor, thickness=1)[:] for model in models}
+    for model in models:
+        volumes[model] = emdiffuse.restore(stack, model, factor=factor, thickness=1, align=False)[:]
     return {method: np.asarray(volume, np.float32) for method, volume in volumes.items()}
 
 

@@ -182,7 +182,7 @@ class Problem:
 
     def restored(self, model: str | Path) -> Images:
         if self.gaps:
-            return np.asarray(emdiffuse.restore(self.test, model, factor=FACTOR, thickness=1))
+            return np.asarray(emdiffuse.restore(self.test, model, factor=FACTOR, thickness=1, align=False))
         images = np.stack([np.asarray(emdiffuse.restore(image, model), np.float32) for image in self.test])
         return self.interpolated(images)
 

@@ -67,7 +67,7 @@ def scores(truth: NDArray[np.float32], level: float) -> dict[str, float]:
         row["BM4D"] = score(255 * import_module("bm4d").bm4d(noisy / 255, spectrum * np.ones(truth.shape)))
     emdiffuse.restore(noisy)[0]  # loads the libraries
     with timed() as slices:
-        row["single slices"] = score(emdiffuse.restore(noisy, "emdiffuse-n"))
+        row["single slices"] = score(emdiffuse.restore(noisy, neighbours=False))
     with timed() as volume:
         row["default"] = score(emdiffuse.restore(noisy))
     return row | {"time ratio": volume.cpu / slices.cpu}

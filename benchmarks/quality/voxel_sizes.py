@@ -48,7 +48,7 @@ def main(
         cubic = interpolate(slices.astype(np.float32), grid, range(grid.length), "cubic")
         gains = [f"{score(cubic, truth, grid) - baseline:+.2f}"]
         for model in models:
-            restored = emdiffuse.restore(slices, model, factor=factor, thickness=thickness)[:]
+            restored = emdiffuse.restore(slices, model, factor=factor, thickness=thickness, align=False)[:]
             gains.append(f"{score(restored, truth, grid) - baseline:+.2f}")
         kind = "thick" if thickness else "thin"
         table.row(path.stem, f"{factor:g}", kind, f"{sigma:g}", baseline, *gains)

@@ -166,7 +166,7 @@ def draw_corner(volumes: Sequence[Slices], path: Path) -> None:
     figure = Figure(figsize=(8, 4.4), layout="constrained")
     for axis, (title, stack) in zip(figure.subplots(2), stacks.items(), strict=True):
         corner = stack.read(0, row.shape[0], slice(32, 96), slice(48, 432))
-        restored = emdiffuse.restore(corner, "vemdiffuse", factor=row.spacing, odd_slices="keep")
+        restored = emdiffuse.restore(corner, "vemdiffuse", factor=row.spacing, odd_slices="keep", align=False)
         axis.imshow(np.asarray(restored)[:, 32], "gray")
         axis.set(title=title, xticks=[], yticks=[])
     figure.savefig(path)

@@ -85,7 +85,7 @@ def cases(
         yield "denoise a stack", "the slower method", without_student, noisy
     if find_spec("bm4d"):
         yield "denoise a stack", "BM4D", partial(block_matching, "bm4d"), noisy[:, :64, :64]
-    for name, method in variants("emdiffuse-n"):
+    for name, method in variants("emdiffuse-n", neighbours=False):
         yield "denoise images", name, method, images
     if find_spec("bm3d"):
         yield "denoise images", "BM3D", lambda stack: block_matching("bm3d", stack[0]), images[:, :256, :256]
@@ -94,7 +94,7 @@ def cases(
         yield "enlarge images", name, method, small
     yield "enlarge images", "cubic zoom", lambda stack: np.shape([zoom(image, 2) for image in stack]), small
     for model in ("vemdiffuse", "linear"):
-        for name, method in variants(model, factor=FACTOR):
+        for name, method in variants(model, factor=FACTOR, align=False):
             yield "fill gaps", name, method, distant
     yield "fill gaps", "cubic zoom", lambda stack: zoom(stack, (FACTOR, 1, 1)).shape, distant[:, :256, :256]
     thick = to_uint8(

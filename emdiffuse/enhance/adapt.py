@@ -36,6 +36,7 @@ from emdiffuse.acquisition.pairs.purpose import PairSearch
 from emdiffuse.acquisition.pairs.words import find_test_names
 from emdiffuse.config import Alignment, Model
 from emdiffuse.config.datasets import Degrade
+from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.config.reading import PAIR_READING_KEYS, Reading
 from emdiffuse.config.removed_keys import SINGLE_SCANS, STOPPED_TRAINING, refuse_removed_keys
@@ -358,6 +359,8 @@ def _noisy_stacks(pairs: PairListing, settings: Enhancement) -> Iterator[TargetD
 
 
 def _open_target(path: str, settings: Enhancement) -> TargetData:
+    if settings.align is None:  # a large stack is aligned without asking, as it was for the training
+        settings = replace(settings, align=IF_NEEDED)
     return TargetData(OpenedInput(path, settings), volume_to_test(Restored(path, settings, quiet=True)))
 
 

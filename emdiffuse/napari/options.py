@@ -91,6 +91,7 @@ class OptionsForm(qt.QFormLayout):
         self.strength.setToolTip("0 leaves the noise in the image, and 1 gives the full denoising.")
         self.align = qt.QCheckBox("Align the slices if they need it")
         self.align.setChecked(True)
+        self._alignment: bool | str | None = None  # that of a chosen restoration, if it has no instrument
         self.even = qt.QCheckBox("Give all slices the same texture")
         self.even.setToolTip(
             "New slices have almost no noise. Give the measured ones the same texture, instead of leaving "
@@ -156,6 +157,7 @@ class OptionsForm(qt.QFormLayout):
         """Set the controls to the settings of a restoration."""
         self.instruments.setCurrentIndex(list(INSTRUMENTS.values()).index(settings.instrument))
         self.align.setChecked(settings.align is not False)
+        self._alignment = settings.align or None
         self.strength.setValue(settings.sampler.strength)
         self.thickness.setValue(settings.thickness)
         self.even.setChecked(settings.sampler.even)
@@ -165,13 +167,13 @@ class OptionsForm(qt.QFormLayout):
     def settings(self) -> dict[str, Any]:
         """Return the settings other than the voxel size, as keywords of `emdiffuse.restore`."""
         defaults = instrument_defaults(self.instrument)
-        keeps_positions = self._is_volume and not self.align.isChecked()
+        align = (defaults.align or self._alignment) if self.align.isChecked() else False
         repairs = repair_kinds(self._is_volume and self.repair.isChecked()) + self._other_repairs
         return self.choices.currentData() | {
             "strength": self.strength.value(),
             "instrument": self.instrument,
             "thickness": self.thickness.value() if self._fills_gaps else defaults.thickness,
-            "align": False if keeps_positions else defaults.align,
+            "align": align if self._is_volume else None,
             "even": self._fills_gaps and self.even.isChecked(),
             "repair": repairs if self._other_repairs else bool(repairs),
         }

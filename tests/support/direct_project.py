@@ -48,7 +48,7 @@ def save(*numbers: int) -> None:
 def settings(**keys) -> dict:
     """Return a configuration whose dataset `a` has some further keys."""
     dataset = {"source": "stack", "voxel_size": {"z": 10 * FACTOR, "y": 10, "x": 10}, "odd_slices": "keep"}
-    dataset |= {"float32": False, "alignment": {"method": "auto"}}
+    dataset |= {"float32": False, "alignment": {"method": "check"}}
     return {
         "datasets": {"a": dataset | keys},
         "models": {"m": {"task": "vemdiffuse-i", "weights": "linear"}},

@@ -85,7 +85,7 @@ def sources(*paths, options=NO_OPTIONS, **changes):
 def test_options_declare_or_imply_a_volume(keys, is_volume, is_explicit):
     options = DiscoveryOptions.from_request(Request(**{"model": None} | keys))
     assert (options.kind == "volume", options.explicit) == (is_volume, is_explicit)
-    assert options.canvas == bool(keys.keys() & {"align", "instrument"})
+    assert options.canvas == (is_explicit or "align" in keys)
 
 
 @pytest.mark.parametrize(

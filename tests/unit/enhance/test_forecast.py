@@ -179,7 +179,7 @@ def test_expected_time_adds_up_over_the_files_and_sets_an_optional_alignment_apa
     def minutes(*forecasts):
         return int(re.search(r"about (\d+) min", describe_time(forecasts))[1])
 
-    plain = forecast_of("stack.tif", factor=3, device="cpu")
+    plain = forecast_of("stack.tif", factor=3, device="cpu", align=False)
     assert minutes(plain) > 5 and minutes(plain, plain) == pytest.approx(2 * minutes(plain), abs=1)
     assert "aligned" not in describe_time([plain])
     assert "aligned" in describe_time([forecast_of("stack.tif", factor=3, align="if-needed")])

@@ -34,7 +34,7 @@ from emdiffuse.writers import write
 from emdiffuse.writers.output_image import OutputImage
 
 DENOISER, UPSAMPLER, GAP_FILLER, LINEAR, OTHER = range(5)
-DEFAULTS = {"strength": 1, "instrument": None, "thickness": 0, "align": False, "even": False, "repair": False}
+DEFAULTS = {"strength": 1, "instrument": None, "thickness": 0, "align": None, "even": False, "repair": False}
 
 
 @pytest.fixture(scope="session")
@@ -162,7 +162,7 @@ def test_instrument_sets_the_defaults_of_a_volume(widget):
     assert form.settings() == DEFAULTS | expected
     widget.choose(Enhancement(model_ref("linear"), instrument=Instrument.fib_sem, model_named=True))
     assert widget.models.currentIndex() == LINEAR and widget.models.count() == 5
-    assert form.settings() == DEFAULTS | {"instrument": Instrument.fib_sem}
+    assert form.settings() == DEFAULTS | {"instrument": Instrument.fib_sem, "align": "if-needed"}
 
 
 def test_menu_lists_grey_images_and_follows_the_selection(widget):

@@ -39,8 +39,8 @@ def test_settings_name_newer_options_only_if_they_are_used():
 @pytest.mark.parametrize(
     ("keys", "size", "float32"),
     [
-        ({}, [60, 4, 4], None),
-        ({"voxel_size": {"z": 30}, "float32": "auto"}, [30, 4, 4], True),
+        ({"float32": False}, [60, 4, 4], None),
+        ({"voxel_size": {"z": 30}}, [30, 4, 4], True),
         ({"voxel_size": SIZE, "square_pixels": True, "float32": True}, [60, 4, 4], True),
     ],
 )

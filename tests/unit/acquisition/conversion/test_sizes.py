@@ -39,7 +39,7 @@ def remedies():
     [
         ((30, 100, 100.5), None, {}, (30, 100.25, 100.25)),
         ((30, 100, 102), None, {"square": False}, (30, 100, 102)),
-        ((30, 6, 4), None, {"square": False, "images": True}, (4, 6, 4)),
+        ((30, 6, 4), None, {"square": False, "images": True}, (30, 6, 4)),
         ((None, 6, None), None, {"images": True}, (1, 1, 1)),
         ((None, 5, 5), (40, None, None), {}, (40, 5, 5)),
         ((None, 5, 5), (40, None, None), {"images": True}, (40, 5, 5)),

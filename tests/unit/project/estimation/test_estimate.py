@@ -33,7 +33,7 @@ def counted(*arguments, **keys):
 
 def test_counts_match_the_plan(specimen):
     tifffile.imwrite("a.tif", specimen[:15:3, :100, :84])
-    config = restoring(tiling=SMALL_TILES, sampler={"steps": 2, "samples": 3})
+    config = restoring(tiling=SMALL_TILES, sampler={"steps": 2, "samples": 3, "denoise_first": False})
     (cost,) = estimate(config).restorations
     volume = write_volume(Path("a.zarr"), tifffile.imread("a.tif"), (30, 10, 10))
     plan = make_plan(volume, model_folder("vemdiffuse"), config.restorations[0], Path("out/plan.json"))

@@ -14,6 +14,8 @@ from emdiffuse.project.estimation import speed
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.speed import SpeedTrials
 
+RAW_SLICES = {"denoise_first": False}
+
 
 @pytest.fixture(autouse=True)
 def _short_trials(monkeypatch):
@@ -31,14 +33,15 @@ def speed_of():
 
 def test_short_trial_stands_for_all_evaluations_and_leaves_the_threads_as_they_were(speed_of):
     threads = torch.get_num_threads()
-    plain, sampled = speed_of(), speed_of(sampler={"steps": 5, "samples": 4})
+    plain, sampled = speed_of(sampler=RAW_SLICES), speed_of(sampler=RAW_SLICES | {"steps": 5, "samples": 4})
     assert sampled.modelled == pytest.approx((1 + 5 * 4) * plain.modelled, rel=0.3)
     assert plain.seconds > 0 and torch.get_num_threads() == threads
 
 
 def test_denoiser_and_its_reverse_process_add_their_own_time(speed_of):
     denoising = speed_of(model=DENOISER).modelled
-    assert speed_of(denoiser="n").modelled == pytest.approx(speed_of().modelled + denoising, rel=0.05)
+    filling = speed_of(sampler=RAW_SLICES).modelled
+    assert speed_of(denoiser="n").modelled == pytest.approx(filling + denoising, rel=0.05)
     assert speed_of(model=DENOISER, sampler={"sharpen": 1}).modelled > 2 * denoising
 
 

@@ -96,7 +96,8 @@ def test_patches_and_weights_need_room():
     volume = tifffile.imread("iso.tif").size
     assert 2 * volume < costs_of(training())["patches"].bytes < 100 * volume  # overlapping, in float16
     weights = sum(file.stat().st_size for file in model_folder("vemdiffuse").glob("*.safetensors"))
-    assert costs_of(restoring())["import_weights"].bytes == 2 * weights  # from float16 to float32
+    only_filling = restoring(sampler={"denoise_first": False})
+    assert costs_of(only_filling)["import_weights"].bytes == 2 * weights  # from float16 to float32
 
 
 @pytest.mark.parametrize(("format", "threads"), [("tiff", 8), ("ome-zarr", 1)])
