@@ -51,6 +51,7 @@ from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.patches.provenance import Reference, reference_of
 from emdiffuse.restoration.corrections.denoising import fuse_array, posterior_mean
+from emdiffuse.restoration.planning.planner import draft_plan, with_noise_verdicts
 from emdiffuse.restoration.planning.probes import probe_stacks
 from emdiffuse.restoration.running.unfamiliar_noise import unfamiliar_noise
 from emdiffuse.runtime.errors import DataError
@@ -90,9 +91,20 @@ def judge(
             measurement = _compare(volume, trained_steps, default_steps, is_familiar)
         except DataError:
             return Verdict(True, "these data are too few for a test")
-    if measurement is None:
-        return Verdict(True, "these images have the noise of its training pairs")
-    return verdict_of_test(measurement, needs_gain)
+        if measurement is None:
+            return Verdict(True, "these images have the noise of its training pairs")
+        verdict = verdict_of_test(measurement, needs_gain)
+        if not verdict.use_trained and _is_idle(volume, model, trained):
+            return Verdict(True, "these slices are too clean to be denoised")
+    return verdict
+
+
+def _is_idle(volume: Volume, model: ModelRef, decision: Decision[Any]) -> bool:
+    """Return whether a model is the denoiser before gaps are filled, and no slice is noisy enough for it."""
+    if model != decision.denoiser:
+        return False
+    draft = draft_plan(volume, decision, decision.restoration("test"))
+    return with_noise_verdicts(draft, volume).facts.denoising is None
 
 
 def verdict_of_test(measurement: Measurement, needs_gain: bool = False) -> Verdict:

@@ -199,7 +199,7 @@ def test_start_is_kept_if_the_model_loses_on_the_volume_to_restore(tissue, tmp_p
     start = poor_model(tmp_path / "start", "vemdiffuse-i")
     tested = []
 
-    def judge(volume, model, ours, theirs):
+    def judge(volume, model, ours, theirs, needs_gain):
         tested.append((volume.array.shape, ours.model.folder.name, theirs.model.folder))
         return Verdict(False, "it did worse")
 

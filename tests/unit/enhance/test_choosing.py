@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 from helpers import write_volume
 from learning import save_tiny_model
+from scipy.ndimage import gaussian_filter
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder, model_in_folder
@@ -72,6 +73,19 @@ def test_fault_counts_against_a_trained_model_only_if_the_other_lacks_it(specime
     first, second = (idle_denoiser(tmp_path / name, image_models) for name in "ab")
     assert judged(image, first).reason.startswith("it leaves most of the noise")
     assert judged(image, first, second).use_trained
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_noisy", [False, True])
+def test_stack_refuses_no_denoiser_that_it_does_not_need(is_noisy, specimen, image_models):
+    clean = gaussian_filter(specimen[:12:3, :64, :64].astype(np.float32), (0, 1, 1))
+    poor = image_models / "emdiffuse-n"
+    trained, default = (
+        Restored.of(noisy(clean) if is_noisy else clean, "vemdiffuse", factor=3, denoiser=denoiser)
+        for denoiser in (poor, "emdiffuse-n")
+    )
+    verdict = judge(volume_to_test(default), model_in_folder(poor), trained.decision, default.decision)
+    assert verdict.use_trained != is_noisy and ("too clean" in verdict.reason) != is_noisy
 
 
 def provenance_of_training(stage="register"):
