@@ -18,12 +18,14 @@ from emdiffuse.acquisition.defects.evidence import save_arrays
 from emdiffuse.config import Config, layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.settings import parse
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.decision.record import ModelChoice, SavedDecision
 from emdiffuse.evaluation.result_warnings import result_warnings, warning_lines
 from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.project.running.status.ending import print_results
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.provenance import read_provenance, stage_provenance
+from emdiffuse.stores.volume import open_volume
 
 VOLUME = np.random.default_rng(0).integers(0, 256, (9, 16, 24), np.uint8)
 BETTER, WORSE = Gain("PSNR", "", 2, 1, 3), Gain("PSNR", "the pretrained model", -2, -3, -1)
@@ -110,7 +112,9 @@ def restore_stack(**keys):
     plan = layout.plan(RESULTS, "a", "m")
     run("acquire", "a", stores[0], "--settings", json.dumps(dataset))
     run("register", *stores, quality, quality.with_suffix(".png"), "--settings", '{"tolerance": 9}')
-    run("import-weights", "linear", "--task", "vemdiffuse-i", "--out", "experiments/m/best")
+    model = shutil.copytree(model_folder("linear"), "experiments/m/best", dirs_exist_ok=True)
+    description = Path(model, "model.json")
+    write_json(description, json.loads(description.read_bytes()) | {"noise": 1e-6, "pixels": [100, 200]})
     options = ["--settings", json.dumps(restoration), "--tissue-mask", f"{FOLDER}/mask.tif"]
     run("plan", stores[1], "experiments/m/best", plan, *options)
     for stage in ("restore", "stitch", "pyramid"):
@@ -127,10 +131,16 @@ def test_warnings_of_the_stages_last_as_long_as_the_result(specimen, capsys):
     tifffile.imwrite(f"{FOLDER}/mask.tif", np.ones_like(stack), photometric="minisblack")
     config = restore_stack(without="0")
     warnings = warnings_of(config)
-    expected = ("0 is white", "mask excludes nothing", "cannot be filled in at an end")
-    assert [sum(words in text for text in warnings) for words in expected] == [1, 1, 1]
+    expected = (
+        "0 is white",
+        "mask excludes nothing",
+        "at an end of the volume",
+        "noisier",
+        "pixels are 10 nm",
+    )
+    assert {sum(words in text for text in warnings) for words in expected} == {1}
     for text in shown_texts(config, capsys)[::2]:  # the report may name the raw data
-        assert all(warning in text for warning in warnings) and "zq4711" not in text
+        assert all(warning.replace("`", "") in text for warning in warnings) and "zq4711" not in text
 
     # A second run has nothing to do, and the stores of the input may be deleted.
     restore_stack(without="0")
@@ -138,4 +148,16 @@ def test_warnings_of_the_stages_last_as_long_as_the_result(specimen, capsys):
     assert warnings_of(config) == warnings
 
     tifffile.imwrite(f"{FOLDER}/stack.tif", 255 - stack, photometric="minisblack")
-    assert warnings_of(restore_stack()) == [text for text in warnings if "excludes nothing" in text]
+    remaining = [text for text in warnings if "0 is white" not in text and "at an end" not in text]
+    assert warnings_of(restore_stack()) == remaining
+
+
+@pytest.mark.slow
+def test_conversion_stores_what_only_its_worker_has_read(specimen):
+    Path("stack").mkdir()
+    for z in range(9):
+        tifffile.imwrite(f"stack/{z}.tif", specimen[z, :48, :48], compression="jpeg" if z == 3 else None)
+    command = ["acquire", "a", "a.ome.zarr", "--settings", '{"source": "stack", "voxel_size": [10, 10, 10]}']
+    run(*command, "--worker", "1-of-1")
+    run(*command)
+    assert [text[:11] for text in open_volume(Path("a.ome.zarr")).facts.warnings] == ["3.tif: JPEG"]
