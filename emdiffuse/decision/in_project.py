@@ -27,7 +27,7 @@ from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.mentions import announce
-from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.result_warnings import collect_warnings, collected_warnings, warn_of_result
 from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.provenance import Provenance, stage_provenance
 from emdiffuse.stores.survey import InputSurvey
@@ -179,9 +179,11 @@ def decide_restoration(
 
     decision = decision_for(request)
     announce("%s: the steps are\n  %s", name, "\n  ".join(decision.lines))
-    for key, reason in decision.unused:
-        if key in (*Sampler.model_fields, "model", "denoiser"):
-            logger.warning("`%s` has no effect on %s, because %s.", key, name, reason)
+    with collect_warnings():
+        for key, reason in decision.unused:
+            if key in (*Sampler.model_fields, "model", "denoiser"):
+                warn_of_result(name, f"`{key}` has no effect, because {reason}.")
+        warnings = collected_warnings() or ()
     model, denoiser = request.entries_of(decision.model, decision.denoiser)
     saved = SavedDecision(
         steps=decision.lines,
@@ -192,6 +194,7 @@ def decide_restoration(
         made=provenance,
         choices=tuple(choices),
         version=__version__,
+        warnings=warnings,
     )
     write_json(out, saved.as_json())
 

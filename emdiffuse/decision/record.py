@@ -55,7 +55,7 @@ class SavedDecision(Record):
     """The file ``steps.json``: the `steps` in words, and as the `chain` that the planner executes.
 
     `model` and `denoiser` are entries of `models`. `choices` say whether each trained one is used.
-    `version` is that of emdiffuse.
+    `version` is that of emdiffuse. `warnings` name the settings that have no effect.
     """
 
     model_config = ConfigDict(extra="ignore")  # up to 0.8.0, it has `denoising` instead of a `chain`
@@ -68,6 +68,7 @@ class SavedDecision(Record):
     made: Provenance
     choices: tuple[ModelChoice, ...] = added_field(())
     version: str | None = added_field(None)
+    warnings: tuple[str, ...] = added_field(())
 
     def applied_to(self, restoration: Restoration) -> Restoration:
         """Return a copy of a restoration with the decided models and settings."""

@@ -1,7 +1,7 @@
 """Read the warnings about a project's result. The terminal, the report and the page all show these.
 
-The stages up to the plan have stored theirs in the result; see `runtime.result_warnings`. Those that
-come from a test are in the file of that test. Defects of single slices are listed apart, as `findings`.
+The conversion, the alignment and the plan have stored theirs in the result; see `runtime.result_warnings`.
+The decision and the tests keep theirs in their own files. Defects of slices are listed apart, as `findings`.
 """
 
 from collections import defaultdict
@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from emdiffuse.config import Config, Restoration, layout
-from emdiffuse.decision.record import choices_of
+from emdiffuse.decision.record import read_decision
 from emdiffuse.evaluation.findings import saved_comparison
 from emdiffuse.evaluation.report.files import read_scores
 from emdiffuse.evaluation.verdict import Gain, verdict_against_shipped
@@ -30,12 +30,20 @@ def result_warnings(config: Config, item: Restoration, results: Path) -> list[st
     texts = [str(saved_comparison(store).get("warning", ""))]
     with suppress(EmdiffuseError):  # the run reports a damaged file
         texts += read_raw_metadata(store).get("warnings") or ()
-        texts += [str(choice) for choice in choices_of(item, results) if choice.overruled]
+        texts += _decision_warnings(item, results)
         scores = read_scores(config, item, results) or {}
         texts.append(scores.get("warning", ""))
         if (values := scores.get("over_shipped")) and Gain(**values).outcome == "worse":
             texts.append(verdict_against_shipped(Gain(**values)))
     return [f"{text.removesuffix('.')}." for text in texts if text]
+
+
+def _decision_warnings(item: Restoration, results: Path) -> list[str]:
+    file = layout.decision(results, item.dataset, item.label)
+    if not file.exists():
+        return []
+    decision = read_decision(file)
+    return [*(str(choice) for choice in decision.choices if choice.overruled), *decision.warnings]
 
 
 def warning_lines(by_title: Mapping[str, Sequence[str]]) -> list[str]:

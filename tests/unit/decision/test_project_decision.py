@@ -152,7 +152,7 @@ def test_specimen_can_refuse_a_winner_but_never_gets_another_model(decide, train
 
 def test_key_without_effect_is_named(decide, caplog):
     decide(5, sampler=Sampler(seed=3))
-    assert "`seed` has no effect on cell" in caplog.text
+    assert "cell: `seed` has no effect" in caplog.text
 
 
 def test_decision_replaces_no_file_of_the_user(decide):

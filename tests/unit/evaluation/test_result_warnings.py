@@ -87,14 +87,14 @@ def test_trained_model_that_loses_its_check_is_a_warning(gain):
 
 
 @pytest.mark.parametrize("overruled", [False, True])
-def test_trained_model_that_is_used_against_its_test_is_a_warning(overruled):
+def test_decision_warns_of_unused_settings_and_of_a_model_that_has_failed_its_test(overruled):
     config = write_specimens(Path(), {"liver": VOLUME})
     choice = ModelChoice(trained="a", fallback="b", use_trained=True, reason="it blurs", overruled=overruled)
-    denoising = {"slices": "all", "neighbours": False, "shown_in_result": True}
-    steps = {"steps": (), "model": "restorer", "denoising": denoising, "sampler": {}}
+    steps = {"steps": (), "model": "restorer", "sampler": {}, "warnings": ["`strength` has no effect"]}
     decision = SavedDecision(**steps, made=stage_provenance("decide", "", {}), choices=[choice])
     write_json(layout.decision(RESULTS, "liver", "restorer"), decision.as_json())
-    assert ["it blurs" in text for text in warnings_of(config)] == [True] * overruled
+    *others, unused = warnings_of(config)
+    assert "no effect" in unused and ["it blurs" in text for text in others] == [True] * overruled
 
 
 def test_terminal_names_a_shared_warning_once_and_counts_what_it_leaves_out():
