@@ -42,6 +42,7 @@ from emdiffuse.models.description import read_description
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import CANVAS_ADVICE, UnequalSectionsError
 from emdiffuse.readers.continuity import (
+    CANNOT_TELL,
     MIN_COMPARABLE_SIDE,
     are_separate_images,
     are_unrelated,
@@ -420,10 +421,10 @@ def _open_as_stack(
     can_compare = len(files) > 1 and min(stack.shape[1:]) >= MIN_COMPARABLE_SIDE
     if is_declared_stack or not can_compare or not are_unrelated(stack):
         return stack
-    logger.info(
-        "%s: consecutive files show different fields; if they are the slices of one volume, name the "
-        "instrument, or give a pattern in quotes, such as '%s'",
+    announce(
+        "%s: %s; if they are, add `--instrument`, or give a pattern in quotes, such as '%s'",
         source,
+        CANNOT_TELL,
         pattern_for(files) or "slice_*.tif",
     )
     return None

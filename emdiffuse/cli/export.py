@@ -112,7 +112,7 @@ def export(
     drawn_on: Annotated[
         str | None,
         source_option(
-            "VOLUME", "With --like: the restored volume that was segmented, to take its labels back."
+            "VOLUME", "With --like: the volume that was segmented, such as a result whose labels go back."
         ),
     ] = None,
     factor: Annotated[int | None, typer.Option(help="Anisotropy factor, if the model has several.")] = None,

@@ -88,6 +88,7 @@ READING_KEYS = (
     KeyOption("odd_slices"),
     KeyOption("damage_mask", "FILE"),
     KeyOption("particles"),
+    KeyOption("labels"),
     KeyOption("positions", "LIST|FILE"),
     KeyOption("data_bar", "ROWS|auto"),
     KeyOption("square_pixels"),

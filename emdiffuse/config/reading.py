@@ -134,6 +134,11 @@ class Reading(Section):
         description="Very bright or dark particles, such as gold: `keep` leaves them as they are, and "
         "`restore` denoises them too, but gives worse tissue.",
     )
+    labels: bool | None = added_field(
+        None,
+        description="Whether the values are labels, which cannot be restored; detected by default. Switch it "
+        "off for a binary image.",
+    )
     frames: bool = added_field(
         False, description="Treat the images as repeated scans of one field: align and average them into one."
     )

@@ -9,7 +9,6 @@ A file may hold a plain list, or a table as a spreadsheet saves it (see the modu
   Most of this module serves to tell these cases apart.
 """
 
-import logging
 import math
 import os
 import re
@@ -280,7 +279,7 @@ def _nanometers_per_unit(heading: str, title: str) -> float | None:
     unit_words = [word for word in (*in_title, *words) if word in NANOMETERS_BY_SPELLING]
     unit = NANOMETERS_BY_SPELLING[unit_words[-1]] if unit_words else None
     if unit is None and re.search(r"[(\[]", heading):
-        logging.getLogger(__name__).warning("'%s' states no known unit, and is read as nanometers", heading)
+        raise ValueError(f"'{heading}' states no known unit; write it as in 'z (nm)' or 'z (um)'")
     return unit
 
 

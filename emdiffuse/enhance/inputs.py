@@ -49,18 +49,16 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source, source_text
 from emdiffuse.config.voxel_sizes import complete_voxel_size
-from emdiffuse.core.boxes import central_box
 from emdiffuse.decision.decision import decide
 from emdiffuse.decision.request import ascii_name
 from emdiffuse.decision.steps import Decision, Denoise, Enlarge
 from emdiffuse.decision.survey import survey_source
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.imaging.segmentations import is_segmentation
 from emdiffuse.models.description import read_description
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.labels import SAMPLE_SIDE
+from emdiffuse.readers.labels import require_intensities
 from emdiffuse.readers.mirroring import require_recorded_directions
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.tissue import locate_tissue, open_tissue_mask
@@ -117,6 +115,7 @@ class OpenedInput:
         # Open the data. They count as separate images if the model works on single images.
         as_images = bool(description and not (is_volumetric or description.context))
         raw = open_input_source(given, settings, images=as_images)
+        require_intensities(raw, settings.reading)
         self.raw = raw
         if not integers:
             use_float32_for_low_counts(raw)
@@ -142,8 +141,6 @@ class OpenedInput:
         paths = [Path(parse_source(str(given)).path)] if isinstance(given, str | Path) else []
         self.inputs = [*paths, *raw.files, *(Path(model) for model in decision.models)]
         self._require_suitable()
-        if decision.fills_gaps and raw.files and not lazy:
-            _warn_of_labels(raw)
         if isinstance(decision.steps[-1], Denoise) and any(is_result(path) for path in paths):
             warn_once("%s: this is already a result of emdiffuse; denoising it again loses detail", raw.name)
 
@@ -366,17 +363,6 @@ def aligned_images(dataset: Dataset, work: Path, share: WorkerSlot | None) -> So
     )
     announce("%s: %s", source.name, summarise_alignment(alignment, source))
     return stack
-
-
-def _warn_of_labels(source: Source) -> None:
-    """Warn if the centre of a stack plainly shows a segmentation that its file does not declare."""
-    z = source.shape[0] // 2
-    if is_segmentation(source.read(z, z + 1, *central_box(source.shape[1:], SAMPLE_SIDE))):
-        warn_once(
-            "%s: this looks like a segmentation, whose values a model would mix; `emdiffuse export --like` "
-            "takes labels onto the restored grid",
-            source.name,
-        )
 
 
 def _pixel_size_with_positions(source: Source, settings: Enhancement) -> tuple[float, float]:

@@ -398,6 +398,8 @@ def _default_settings(source: Any) -> Enhancement:
 
 def _open_image_or_labels(given: Any, settings: Enhancement) -> Source:
     """Open data as an image, or as labels if the reader of images would refuse or convert their numbers."""
+    if settings.reading.labels:
+        return open_labels(given, settings.reading)
     if not isinstance(given, str | Path) or settings.reading.frames:
         return open_input_source(given, settings, images=True)
     try:

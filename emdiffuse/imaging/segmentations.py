@@ -21,6 +21,10 @@ MAX_CLASSES = 16
 """Number of distinct values above which flat regions may be the grey levels of a smooth image."""
 MAX_UNIT_STEP_FRACTION = 0.8
 """An image with that many values is smooth if more than this fraction of its steps are one grey level."""
+MAX_SHOT_NOISE_CORRELATION = 0.2
+"""Largest correlation of adjacent pixels in an image of single counts; in a mask of thin lines, it is 0.5."""
+MIN_ORIGINAL_SIDE = 16
+"""Number of distinct rows and columns that are needed to recognise an image whose pixels were repeated."""
 
 
 def is_segmentation(planes: Iterable[NDArray[Any]]) -> bool:
@@ -52,6 +56,22 @@ def is_segmentation(planes: Iterable[NDArray[Any]]) -> bool:
     is_smooth = len(values) > MAX_CLASSES and unit_steps > MAX_UNIT_STEP_FRACTION * steps
     has_flat_regions = edge_pixels >= MIN_EDGE_PIXELS and flat_pixels >= MIN_FLAT_FRACTION * edge_pixels
     return len(values) == 2 or (has_flat_regions and not is_smooth)
+
+
+def is_shot_noise(plane: NDArray[Any]) -> bool:
+    """Return whether the pixels of a plane (y, x) are nearly independent, as single electron counts are."""
+    values = plane - plane.mean(dtype=np.float64)
+    neighbours = (values[1:, :-1], values[:-1, 1:], values[1:, 1:])
+    covariance = max(np.sum(values[:-1, :-1] * shifted) for shifted in neighbours)
+    return bool(covariance < MAX_SHOT_NOISE_CORRELATION * np.sum(values**2))
+
+
+def is_enlarged_image(plane: NDArray[Any]) -> bool:
+    """Return whether a plane (y, x) has flat regions only because the pixels of an image were repeated."""
+    rows = plane[np.r_[True, (plane[1:] != plane[:-1]).any(axis=1)]]
+    original = rows[:, np.r_[True, (rows[:, 1:] != rows[:, :-1]).any(axis=0)]]
+    is_enlarged = min(original.shape) >= MIN_ORIGINAL_SIDE and 4 * original.size <= plane.size
+    return is_enlarged and not is_segmentation([original]) and not is_shot_noise(original)
 
 
 def _uniform_squares(plane: NDArray[Any]) -> NDArray[np.bool_]:

@@ -26,6 +26,12 @@ MIN_COMPARABLE_SIDE = 64
 """Side of the smallest images in which common structure is reliably found."""
 MIN_SIMILARITY = 1.5
 """Similarity above which two images show the same field; that of unrelated ones is 1.0 to 1.3."""
+BAND_LIMITS = (0.2, 0.07)
+"""Frequencies below which images are compared, in cycles per pixel. Heavy noise leaves only the lowest."""
+CANNOT_TELL = (
+    "we cannot tell whether these files are consecutive slices, since their fields differ or noise hides "
+    "what they have in common"
+)
 
 
 def are_unrelated(stack: Source) -> bool:
@@ -76,9 +82,14 @@ def similarity(first: NDArray[Any], second: NDArray[Any]) -> float:
     taper = np.outer(np.hanning(height), np.hanning(width))
     spectra = [np.fft.rfft2((image - image.mean()) * taper) for image in (first, second)]
     cross_power = spectra[0] * spectra[1].conj()
-    # Phase correlation, from the frequencies below 0.2 cycles per pixel.
+    phases = cross_power / (np.abs(cross_power) + 1e-12)
     frequency = np.hypot(np.fft.fftfreq(height)[:, None], np.fft.rfftfreq(width))
-    correlation = np.fft.irfft2(cross_power / (np.abs(cross_power) + 1e-12) * (frequency < 0.2), first.shape)
-    # By chance, the maximum of n independent Gaussian values is about sigma * sqrt(2 ln n).
+    return max(
+        _peak_height(np.fft.irfft2(phases * (frequency < limit), first.shape)) for limit in BAND_LIMITS
+    )
+
+
+def _peak_height(correlation: NDArray[Any]) -> float:
+    """Return the maximum, relative to sigma * sqrt(2 ln n), which n Gaussian values reach by chance."""
     chance_peak = correlation.std() * np.sqrt(2 * np.log(correlation.size))
     return float(correlation.max() / chance_peak) if chance_peak > 0 else np.inf

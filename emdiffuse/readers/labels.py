@@ -15,6 +15,7 @@ import hashlib
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import chain
 from math import prod
 from typing import Any
 
@@ -23,8 +24,8 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.reading import InMemoryMask, Reading
 from emdiffuse.config.slice_numbers import describe_slices
-from emdiffuse.core.boxes import Box, round_up_to_multiple, shape_of
-from emdiffuse.imaging.segmentations import is_segmentation
+from emdiffuse.core.boxes import Box, central_box, round_up_to_multiple, shape_of
+from emdiffuse.imaging.segmentations import is_enlarged_image, is_segmentation, is_shot_noise
 from emdiffuse.readers import open_stack
 from emdiffuse.readers.arrays import ArraySource, snapshot
 from emdiffuse.readers.base import Source
@@ -40,6 +41,10 @@ MAX_READ_VOXELS = 2**25
 """Maximum number of stored voxels that are read at once for resampling."""
 SAMPLE_SIDE = 512
 """Side of the patches that are examined to recognise a segmentation, in pixels."""
+CENTRE_SIDE = 128
+"""Side of the window in the centre of a stack that is enough to recognise most images."""
+MAX_SAMPLED_PATCHES = 64
+"""Number of patches that are examined before a restoration, if that window is not enough."""
 MAX_SEARCHED_VOXELS = 2**30
 """Number of voxels that are searched if chunks are missing, since a damaged header may imply any size."""
 MAX_SEARCHED_CHUNKS = 2**12
@@ -114,12 +119,38 @@ def attach_damage_mask(source: Source, path_or_array: Any) -> None:
 
 
 def open_segmentation(path: str | os.PathLike[str], reading: Reading) -> Source | None:
-    """Open a file as labels if its metadata or its values show that it holds labels; else return None."""
+    """Open a file as labels if the user, its metadata or its values say that it is; else return None."""
+    if reading.labels is not None:
+        return open_labels(path, reading) if reading.labels else None
     with suppress(DataError):  # opening the file as an image will report the error
         labels = open_labels(path, reading)
         if labels.declared_labels or is_segmentation(_random_patches(labels)):
             return labels
     return None
+
+
+def require_intensities(source: Source, reading: Reading) -> None:
+    """Refuse a segmentation that was opened as an image, unless the user says that it is one."""
+    if reading.labels is False:
+        return
+    if reading.labels or _looks_like_labels(source):
+        raise DataError(
+            f"{source.name}: this looks like a segmentation, whose numbers would be mixed; take it onto the "
+            "grid of a result with `emdiffuse export --like`, or, if it is an image, add `labels: false`"
+        )
+
+
+def _looks_like_labels(source: Source) -> bool:
+    """Return whether a few patches show a segmentation. Of most images, only the centre is read."""
+    with suppress(DataError):  # it is reported when those voxels are needed
+        centre = source.plane(source.shape[0] // 2, *central_box(source.shape[1:], CENTRE_SIDE))
+        is_blank = (centre == centre[0, 0]).all()
+        if not (is_blank or is_segmentation([centre])) or is_enlarged_image(centre):
+            return False
+        cells = random_cells(source.shape, (1, SAMPLE_SIDE, SAMPLE_SIDE), MAX_SAMPLED_PATCHES)
+        patches = chain([centre], (source.voxels[cell][0] for cell in cells))
+        return is_segmentation(patch for patch in patches if not is_shot_noise(patch))
+    return False
 
 
 def random_cells(shape: Sequence[int], cell: Sequence[int], max_cells: int) -> Iterator[Box]:

@@ -18,7 +18,7 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.config.voxel_sizes import PartialVoxelSize, complete_voxel_size
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.labels import open_segmentation
+from emdiffuse.readers.labels import open_segmentation, require_intensities
 from emdiffuse.registration.stacks.aligned_source import AlignedSource
 from emdiffuse.registration.stacks.coverage import describe_common_crop
 from emdiffuse.registration.stacks.estimation import StackAlignment, estimate_alignment
@@ -64,6 +64,8 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
         warn_of_level(options.transforms, options.reading.level)
     labels = open_segmentation(path, options.reading) if options.transforms else None
     source = labels or open_source(path, repair=True, reading=options.reading, canvas=True)
+    if not options.transforms:
+        require_intensities(source, options.reading)
     if options.reading.data_bar == "auto" and source.upright and not labels:
         source.look_for_data_bar()
     if options.voxel_size:

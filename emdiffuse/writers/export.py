@@ -24,7 +24,7 @@ from emdiffuse.config.voxel_sizes import complete_voxel_size
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.readers import open_source, open_stack
 from emdiffuse.readers.base import DTYPES
-from emdiffuse.readers.continuity import are_separate_images
+from emdiffuse.readers.continuity import CANNOT_TELL, are_separate_images
 from emdiffuse.readers.corrected import as_upright
 from emdiffuse.readers.formats.zarr import read_node
 from emdiffuse.readers.labels import open_labels, open_segmentation, warp_labels
@@ -167,8 +167,8 @@ def _open_image(source: Path | str, reading: Reading, labels: bool | None) -> Ou
     if opened.separate and not is_declared_stack and are_separate_images(opened.files):
         pattern = (path / f"*{opened.files[0].suffix}").as_posix()
         raise DataError(
-            f"{source}: these files show different fields, and one stack would lose their names and sizes; "
-            f"export each file, or, if they are slices, give '{pattern}' in quotes"
+            f"{source}: {CANNOT_TELL}; if they are, give '{pattern}' in quotes, and otherwise export "
+            "each file"
         )
     return image_of_source(opened, path, reading)
 
@@ -183,7 +183,9 @@ def _labels_on_grid(
     """Return labels on the grid of a volume, by nearest neighbour."""
     labels = open_labels(source, reading)
     volume = open_stack(like, Reading(), repair=True)
-    annotated = None if drawn_on is None else open_stack(drawn_on, Reading(), repair=True)
+    annotated = None
+    if drawn_on is not None:  # labels whose image is gone may stand for it
+        annotated = labels if Path(drawn_on) == Path(source) else open_stack(drawn_on, Reading(), repair=True)
     voxel_size = None
     if acquired_voxel_size is not None:
         voxel_size = [side for side in complete_voxel_size(acquired_voxel_size, labels.voxel_size) if side]

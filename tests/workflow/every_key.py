@@ -90,6 +90,7 @@ DATASETS: dict[str, tuple[Values, Any]] = {
     "damage_mask": (GAPS, "damage.tif"),
     "tissue_mask": (GAPS, "other.tif"),
     "particles": (SCANS, "restore"),
+    "labels": (GAPS, False),
     "frames": ({**SCANS, "source": "frames.tif", "images": True}, True),
     "data_bar": (GAPS, 4),
     "missing_chunks": ({**GAPS, "source": "levels.zarr"}, "fill"),

@@ -27,6 +27,7 @@ from emdiffuse.config.sources import parse_source, without_wildcards
 from emdiffuse.config.voxel_sizes import complete_voxel_size
 from emdiffuse.project.creation.opening import DEFAULT_SOURCE_OPTIONS, SourceOptions
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.labels import require_intensities
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import as_posix
@@ -159,6 +160,7 @@ def describe_dataset(
 def _describe_source(
     dataset_input: InputDataset, source: Source, folder: Path, opening: SourceOptions
 ) -> RawData:
+    require_intensities(source, opening.reading)
     path = dataset_input.source
     is_volume = source.shape[0] > 1 and not opening.images
     kind: DataKind = "volume" if is_volume else "images"

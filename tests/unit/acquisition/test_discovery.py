@@ -121,7 +121,7 @@ def test_slices_are_one_stack_however_they_are_named(caplog):
 
 def test_unrelated_fields_are_separate_unless_something_declares_a_stack(caplog):
     files = fields("raw")
-    assert sources("raw") == files and "consecutive files show different fields" in caplog.text
+    assert sources("raw") == files and "cannot tell" in caplog.text
     assert sources("raw", kind="volume") == ["raw"]
     assert sources("raw/s*.tif") == ["raw/s*.tif"]
     assert sources("raw", results="one") == files

@@ -152,7 +152,7 @@ def test_separate_images_keep_their_names():
     assert min(Path("cleaned").glob("*.tif")).name == "liver_1.tif"
     with pytest.raises(EmdiffuseError, match=r"3 datasets.*--out"):
         run("enhance fields stack.tif")
-    with pytest.raises(EmdiffuseError, match="lose their names"):
+    with pytest.raises(EmdiffuseError, match="export each file"):
         run("export fields copies")
     assert not Path("stack.tif").exists() and not Path("copies").exists()
 

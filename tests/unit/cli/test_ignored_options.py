@@ -39,7 +39,7 @@ VALUES = {
 """A value other than the default for each option that takes one."""
 NEED_SPECIAL_DATA = {
     *("series", "channel", "timepoint", "level", "raw", "missing_chunks", "nan", "square_pixels"),
-    *("auto_correct", "hide_annotations", "empty", "tile", "override", "frames"),
+    *("auto_correct", "labels", "hide_annotations", "empty", "tile", "override", "frames"),
 }
 """Options that every model honours, but which change nothing in a small and healthy stack."""
 FOR_ONE_KIND = {

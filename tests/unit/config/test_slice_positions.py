@@ -95,6 +95,7 @@ def test_commas_separate_numbers_or_decimals(text, expected):
         ("x;y\n0;0\n50;5\n90;7", "columns"),
         ("z\n0\nn/a\n90", "'n/a'"),
         ("z (px)\n0\n6", r"'z \(px\)'"),
+        ("z (steps)\n0\n6", r"'z \(steps\)'"),
         ("slice\n1\n2\n3", "'slice'"),
     ],
 )
@@ -119,12 +120,6 @@ def test_unclear_table_is_refused(tmp_path, text, message):
 def test_unit_in_a_comment_is_honoured(tmp_path, rows, header, unit):
     np.savetxt(tmp_path / "z.txt", rows, "%d", header=header, encoding="utf-8")
     np.testing.assert_allclose(parse_positions(tmp_path / "z.txt"), np.multiply([2, 5, 9], unit))
-
-
-@pytest.mark.parametrize(("heading", "is_reported"), [("z (steps)", True), ("z (nm)", False), ("z", False)])
-def test_only_an_unknown_unit_is_reported(tmp_path, caplog, heading, is_reported):
-    assert read(tmp_path, f"{heading}\n0\n50") == (0, 50)
-    assert (f"'{heading}'" in caplog.text) == is_reported
 
 
 def read(folder, text):

@@ -123,13 +123,6 @@ def test_displacement_is_measured_only_in_files_that_nothing_aligns(specimen, tm
         assert not OpenedInput(tmp_path / "a.tif", settings).is_displaced()
 
 
-def test_segmentation_is_warned_of_before_its_values_are_mixed(tmp_path, caplog):
-    labels = np.random.default_rng(0).integers(0, 255, (3, 4, 4), np.uint8).repeat(16, 1).repeat(16, 2)
-    tifffile.imwrite(tmp_path / "cells.tif", labels, photometric="minisblack")
-    OpenedInput(tmp_path / "cells.tif", FILLING)
-    assert "looks like a segmentation" in caplog.text
-
-
 def test_instrument_aligns_slices_once_their_pixels_are_square(specimen):
     tissue = specimen[:4, :96, :96]
     slices = tissue[:, ::2].copy()

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from scipy.ndimage import gaussian_filter1d
+from scipy.ndimage import gaussian_filter, gaussian_filter1d
 
 from emdiffuse.readers import continuity, open_source, parts
 from emdiffuse.readers.arrays import ArraySource
@@ -95,6 +95,15 @@ def test_similarity_depends_on_structure_and_not_on_shift_brightness_or_fine_noi
     assert 0.7 < unrelated < 1.3
     assert continuity.similarity(first + 100, 3 * second + 50) == pytest.approx(unrelated, rel=1e-3)
     assert continuity.similarity(first, FIELDS["0"]) == np.inf
+
+
+def test_coarse_structure_is_found_in_noise_that_hides_all_detail():
+    random = np.random.default_rng(0)
+    fields = gaussian_filter(random.normal(size=(2, 160, 160)), (0, 6, 6))
+    first, second, other = fields[[0, 0, 1]] / fields.std() + random.normal(0, 2, (3, 160, 160))
+    assert (
+        continuity.similarity(first, second) > continuity.MIN_SIMILARITY > continuity.similarity(first, other)
+    )
 
 
 @pytest.mark.parametrize(

@@ -214,7 +214,7 @@ def test_unrelated_files_become_one_stack_only_if_a_pattern_names_them(specimen,
     for number in range(3):
         corner = (spacing - 1) * number  # the same field, or one that lies deeper and aside
         tifffile.imwrite(f"scans/{number}.tif", specimen[spacing * number, :96, corner : corner + 96])
-    with pytest.raises(DataError, match=r"different fields.*scans/\*\.tif") if is_refused else nullcontext():
+    with pytest.raises(DataError, match=r"cannot tell.*scans/\*\.tif") if is_refused else nullcontext():
         exported("scans", labels=False)
     exported("scans/*.tif", "pattern.tif", labels=False)
 

@@ -1,4 +1,4 @@
-"""Labels are located by what the files record, and otherwise by stated assumptions."""
+"""Labels are located by what the files record, and otherwise by the volume that the user names."""
 
 from types import SimpleNamespace
 
@@ -9,7 +9,7 @@ from emdiffuse.stores.placement import GridStep, Placement
 from emdiffuse.writers.label_grids import mapping_to_labels
 
 MEASURED, RESTORED = (3, 8, 12), (9, 8, 12)
-SIZE = (40, 10, 10)
+SIZE, CUBES = (40, 10, 10), (10, 10, 10)
 RESTORATION = Placement(raw={"shape": MEASURED}, steps=[GridStep(shape=RESTORED, scale=(0.25, 1, 1))])
 """Three slices are filled in between two measured ones, so slice 8 of the result is measured slice 2."""
 
@@ -30,9 +30,38 @@ def test_labels_follow_the_volume_on_which_they_are_said_to_be_drawn():
     assert mapping(2, 3, 5) == pytest.approx((8, 3, 5))
 
 
-def test_file_with_more_slices_of_the_same_pixels_is_taken_for_a_restoration(caplog):
-    assert mapping_to_labels(file(RESTORED), file(MEASURED), SIZE)(8, 3, 5) == pytest.approx((2, 3, 5))
+CROP = Placement(raw={"shape": (3, 8, 20), "voxel_size": SIZE}, steps=[GridStep(shape=MEASURED)])
+UNRECORDED_RESTORATIONS = {
+    "back to the slices": (file(MEASURED, SIZE), file(RESTORED, CUBES)),
+    "without a voxel size": (file(MEASURED, SIZE), file(RESTORED)),
+    "back to an exported crop": (file(MEASURED, SIZE, earlier=CROP), file(RESTORED, CUBES)),
+    "onto a result that was saved again": (file(RESTORED, CUBES), file(MEASURED, SIZE)),
+}
+
+
+@pytest.mark.parametrize("case", UNRECORDED_RESTORATIONS)
+def test_labels_on_other_slices_are_placed_only_if_their_volume_is_named(case, caplog):
+    volume, labels = UNRECORDED_RESTORATIONS[case]
+    with pytest.raises(DataError, match="--drawn-on"):
+        mapping_to_labels(volume, labels)
+    mapping = mapping_to_labels(volume, labels, drawn_on=labels)
+    assert mapping(volume.shape[0] - 1, 3, 5) == pytest.approx((labels.shape[0] - 1, 3, 5))
     assert "evenly spaced" in caplog.text
+
+
+def test_labels_that_are_only_binned_need_no_record(caplog):
+    mapping = mapping_to_labels(file((4, 8, 12), SIZE), file((2, 4, 6), (80, 20, 20)))
+    assert mapping(2.5, 4.5, 4.5) == pytest.approx((1, 2, 2))
+    assert not caplog.text
+
+
+def test_binned_labels_of_a_result_do_not_take_its_steps_again():
+    """The result begins two pixels into the raw slices."""
+    step = GridStep(shape=RESTORED, start=(0, 0, 2), scale=(0.25, 1, 1))
+    result = file(
+        RESTORED, CUBES, earlier=Placement(raw={"shape": (3, 8, 14), "voxel_size": SIZE}, steps=[step])
+    )
+    assert mapping_to_labels(result, file((3, 3, 4), (30, 30, 30)))(4, 4, 4) == pytest.approx((1, 1, 1))
 
 
 def test_assumed_restoration_must_cover_the_same_region():

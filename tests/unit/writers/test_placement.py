@@ -218,3 +218,14 @@ def test_labels_of_another_shape_need_a_voxel_size(tmp_path):
         export_volume(tmp_path / "labels.tif", tmp_path / "out.tif", like=raw)
     export_volume(tmp_path / "labels.tif", tmp_path / "out.tif", like=raw, voxel_size=(40, 20, 20))
     np.testing.assert_array_equal(values_of(tmp_path / "out.tif"), LABELS)
+
+
+@pytest.mark.slow
+def test_labels_that_also_fit_an_aligned_result_need_to_be_told_their_volume(tmp_path):
+    raw, labels = saved(tmp_path / "raw.tif", IMAGE, (10, 10, 10)), saved(tmp_path / "labels.tif", LABELS)
+    with mock.patch.object(align_stack, "estimate_alignment", random_alignment):
+        align_stack.align_stack(str(raw), tmp_path / "aligned.tif")
+    with pytest.raises(DataError, match=r"aligned\.tif.*`--drawn-on`"):
+        export_volume(labels, tmp_path / "out.tif", like=raw)
+    export_volume(labels, tmp_path / "out.tif", like=raw, drawn_on=raw)
+    np.testing.assert_array_equal(values_of(tmp_path / "out.tif"), LABELS)

@@ -111,11 +111,10 @@ def test_labels_go_onto_the_restored_grid_and_back(tmp_path, slices, stated):
     count = ["nothing", "size", "size and position"].index(stated)
     old = saved(tmp_path / "old.tif", LABELS, *(SIZE, CENTRE)[:count])
     new = saved(tmp_path / "new.h5", LABELS[nearest], *(fine, centre)[:count])
-    unclear = stated == "nothing"  # since `restored` records no placement
-    export_volume(old, tmp_path / "up.ome.zarr", like=restored, voxel_size=SIZE if unclear else None)
+    export_volume(old, tmp_path / "up.ome.zarr", like=restored, drawn_on=raw)
     np.testing.assert_array_equal(values_of(tmp_path / "up.ome.zarr"), LABELS[nearest])
     np.testing.assert_allclose(first_centre(tmp_path / "up.ome.zarr"), centre)
-    export_volume(new, tmp_path / "down.tif", like=raw)
+    export_volume(new, tmp_path / "down.tif", like=raw, drawn_on=restored)
     np.testing.assert_array_equal(values_of(tmp_path / "down.tif"), LABELS)
     assert open_labels(tmp_path / "down.tif").translation == pytest.approx(CENTRE)
 
@@ -147,13 +146,6 @@ def test_segmentation_is_never_interpolated(tmp_path, dtype):
     assert group["0"].dtype == dtype
     np.testing.assert_array_equal(group["0"][:], values.repeat(3, 0))
     assert np.isin(group["1"][:], values).all()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("values", [IMAGE, LABELS], ids=["image", "labels"])
-def test_enhance_warns_of_a_segmentation(tmp_path, caplog, values):
-    emdiffuse.restore(saved(tmp_path / "a.tif", values, SIZE), "linear").save(tmp_path / "out.tif")
-    assert ("looks like a segmentation" in caplog.text) == (values is LABELS)
 
 
 def test_user_decides_what_labels_are(tmp_path):

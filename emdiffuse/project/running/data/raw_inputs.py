@@ -346,10 +346,12 @@ class RawInput:
         """Open the `source` for its conversion."""
         from emdiffuse.acquisition.conversion.archived import open_with_archived_files
         from emdiffuse.acquisition.frames.sources import open_dataset
+        from emdiffuse.readers.labels import require_intensities
 
         if archived := self.archived:
             return open_with_archived_files(self.dataset, [*self.files, *self.waiting], archived, self.store)
         source = open_dataset(self.dataset)
+        require_intensities(source, self.dataset.reading)
         keep_recorded_checksum(source, self.record)
         return source
 
