@@ -304,7 +304,7 @@ class Agenda:
             name = str(next(self._batch_numbers))
             for member in members:
                 member.group = self._marker(f"short_jobs/{name}")
-            if not self.invocation.is_dry_run:  # which shows each job under its own rule
+            if self.batching.hides_members(steps):
                 self.batches[members[0].group] = members
                 self._batch_of |= dict.fromkeys(members, members[0].group)
         if waiting and self.batches:

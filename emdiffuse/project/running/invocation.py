@@ -133,10 +133,15 @@ class Invocation:
         return not self._workflow.output_settings.dryrun
 
     @property
+    def prints_commands(self) -> bool:
+        """Whether the user has given ``--printshellcmds``."""
+        return bool(self._workflow.output_settings.printshellcmds)
+
+    @property
     def is_brief(self) -> bool:
         """Whether the terminal shows stages instead of jobs, as ``quiet: host`` in our profiles asks."""
         settings = self._workflow.output_settings
-        shows_jobs = settings.dryrun or settings.printshellcmds or settings.verbose
+        shows_jobs = settings.dryrun or self.prints_commands or settings.verbose
         return Quietness.HOST in (settings.quiet or ()) and not shows_jobs
 
     @property

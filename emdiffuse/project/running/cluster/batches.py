@@ -22,6 +22,9 @@ DEFAULT_GROUP_MINUTES = 60
 MAX_LOCAL_JOB_SECONDS = 60
 """Longest estimated time of a job in a batch on one machine, where only its start is saved."""
 
+MAX_LISTED_JOBS = 1000
+"""Most jobs that a local dry run lists one by one, which would take longer than all else that it does."""
+
 SITE_KEYS = ("gpu", "gpu_model", "gres", "slurm_extra", "slurm_partition", "slurm_account", "qos")
 """The resources that a rule may get although the profile does not name them for it."""
 
@@ -48,7 +51,7 @@ class Batching:
         waits for all batches. Otherwise there is no such job.
         """
         invocation = self.invocation
-        is_shown = invocation.submits or not invocation.is_dry_run
+        is_shown = invocation.submits or self.hides_members(jobs)
         if not (is_shown and invocation.allows_batches and (max_seconds := self._max_seconds())):
             return [], None
         waiting = None
@@ -71,6 +74,12 @@ class Batching:
         short = {numbers[job]: description for job, description in self._short_jobs(jobs).items()}
         groups = form_groups(needs, short, max_seconds, None if invocation.submits else invocation.slots)
         return [[jobs[number] for number in sorted(group)] for group in groups], waiting
+
+    def hides_members(self, jobs: Sequence[ScheduledJob]) -> bool:
+        """Return whether Snakemake sees the batches of some jobs; a dry run usually lists each job."""
+        invocation = self.invocation
+        is_listed = len(jobs) <= MAX_LISTED_JOBS or invocation.submits or invocation.prints_commands
+        return not (invocation.is_dry_run and is_listed)
 
     def _max_seconds(self) -> float:
         """Return the longest time that a batch may take."""

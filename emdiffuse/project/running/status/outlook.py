@@ -97,7 +97,8 @@ def _describe_time(config: Config, jobs: Sequence[ScheduledJob], workload: Workl
     untimed += ["queueing"] if workload.on_cluster else []
     extra = f" plus {join_with_and(untimed)}" if untimed else ""
     submitted = len({job.group or job.log for job in jobs})
-    grouping = f", grouped into {plural(submitted, 'cluster job')}," if submitted < len(jobs) else ""
+    is_grouped = workload.on_cluster and submitted < len(jobs)
+    grouping = f", grouped into {plural(submitted, 'cluster job')}," if is_grouped else ""
     return (
         f"Its {plural(len(jobs), 'job')}{grouping} would take roughly {duration}{extra}; "
         "`emdiffuse estimate` measures the time."
