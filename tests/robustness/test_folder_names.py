@@ -65,7 +65,7 @@ COMMANDS = [
     "import-weights {models}/mine --task emdiffuse-n --out {out}",
     "train-raft {out}/a.safetensors --stack {raw}/large.tif --minutes 0.001 --batch 1",
 ]
-ADAPTING = "adapt {raw}/scans --out {models}/mine --minutes 0.01"
+ADAPTING = "adapt {raw}/pairs --out {models}/mine --minutes 0.01"
 WITHOUT_DELIVERY = {"init", "doctor", "estimate", "progress", "clean", "view", "provenance", "schema"}
 WITHOUT_DELIVERY |= {"verify", "models", "samples"}
 """The commands that write nothing, or nothing of the user's that is meant for others."""
@@ -112,7 +112,9 @@ def workplace(tmp_path_factory, specimen):
     damage = np.zeros((4, 96, 96), np.uint8)
     damage[1, 20:30, 20:30] = 255
     images = {"stack": stack[:4], "large": np.tile(stack[:2], (1, 3, 3))}
-    images |= {f"slices/{z}": stack[z] for z in range(4)} | {f"scans/{z}": stack[z] for z in range(12)}
+    images |= {f"slices/{z}": stack[z] for z in range(4)}
+    for z in range(0, 12, 2):
+        images |= {f"pairs/fast/{z}": stack[z], f"pairs/slow/{z}": specimen[2 * z, :96, :96]}
     files = {folders["raw"] / f"{name}.tif": values for name, values in images.items()}
     files |= {folders["masks"] / "damage.tif": damage, folders["masks"] / "tissue.tif": 255 - damage}
     for file, values in files.items():
