@@ -27,7 +27,6 @@ from emdiffuse.acquisition.conversion.provenance import (
 )
 from emdiffuse.acquisition.conversion.remote import keep_recorded_checksum, remote_change
 from emdiffuse.config import Config, Dataset, layout
-from emdiffuse.config.reading import ALL_CHANNELS
 from emdiffuse.config.sources import MARKER_FILES, is_pattern, parse_source, source_files
 from emdiffuse.project.export_stamps import existing_exports, export_stamp
 from emdiffuse.project.running.data.losses import MAX_HASHED_BYTES, lost_files, sha256_of
@@ -282,8 +281,6 @@ class RawInput:
     def _remote_change(self, record: Path) -> str | None:
         """Return how the data at a URL have changed. If they cannot be reached, their store stands in."""
         reading = self.dataset.reading
-        if reading.channel == ALL_CHANNELS:  # combining them would read voxels
-            reading = reading.but(channel=0)
         with suppress(EmdiffuseError, OSError), silence_logging():
             placement = open_stack(self.location, reading).placement
             placement = placement.for_averaged_frames() if reading.frames else placement
