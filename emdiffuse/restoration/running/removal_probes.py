@@ -35,6 +35,10 @@ PROBE_CELLS = 6
 """Side of a probe, in cells."""
 PROBES_PER_SIDE = 3
 """Number of probes along each side of a block. A model that enlarges costs more, and gets one less."""
+MAX_WHITE_COLOUR = 2
+"""Ratio of the coarsest band to the finest up to which a cell shows only white noise."""
+MIN_PROBE_SCORE = 1.5
+"""Mean score of its cells below which a probe is moved."""
 MAX_CACHED_BLOCKS = 1024
 """Number of blocks whose typical cells are kept."""
 MAX_CACHED_PROBES = 512
@@ -120,7 +124,7 @@ class RemovalProbes:
         return [[self._probe_in(z, (y, x)) for x in columns] for y in rows]
 
     def _probe_in(self, z: int, part: Box) -> Box:
-        """Return the centre of a part of a block, or its least blank square if that has blank cells."""
+        """Return the centre of a part of a block, or another square if that shows mostly a ground."""
         cells = [length // self.cell for length in shape_of(part)]
         size = [min(count, PROBE_CELLS) for count in cells]
 
@@ -129,12 +133,13 @@ class RemovalProbes:
             return tuple(slice(start, start + n * self.cell) for start, n in zip(starts, size, strict=True))
 
         centre = probe_at([(count - n) // 2 for count, n in zip(cells, size, strict=True)])
-        if self._imaged_cells(self.read_probe(z, centre)).all():
+        if self._scores(self.read_probe(z, centre)).mean() >= MIN_PROBE_SCORE:
             return centre
-        (fractions,) = F.avg_pool2d(self._imaged_cells(self.read(z, part)).float(), size, stride=1)
-        return probe_at(divmod(int(fractions.argmax()), fractions.shape[1]))
+        (scores,) = F.avg_pool2d(self._scores(self.read(z, part)), size, stride=1)
+        return probe_at(divmod(int(scores.argmax()), scores.shape[1]))
 
-    def _imaged_cells(self, image: NDArray[np.float32]) -> Tensor:
-        """Return which cells (1, row, column) of an image are not blank."""
-        pixels = torch.from_numpy(image)[:: self.scale, :: self.scale]
-        return band_powers(pixels)[-1:] > EPSILON
+    def _scores(self, image: NDArray[np.float32]) -> Tensor:
+        """Return for each cell (1, row, column) 0 if it is blank, 1 if it shows white noise, and else 2."""
+        powers = band_powers(torch.from_numpy(image)[:: self.scale, :: self.scale])
+        is_imaged = powers[-1:] > EPSILON
+        return is_imaged * (1.0 + (powers[:1] > MAX_WHITE_COLOUR * powers[-1:]))

@@ -84,6 +84,16 @@ def test_ground_with_another_noise_does_not_bring_that_of_the_specimen_back(sigm
     assert returned(scan, truth)[:, 176:].std() < 0.1
 
 
+@pytest.mark.slow
+def test_specimen_between_the_probes_of_a_noisy_ground_is_denoised_as_its_crop():
+    random, shape = np.random.default_rng(0), (96, 320)
+    crop = 128 + 30 * np.tanh(3 * grain(random, shape, 4)) + 10 * grain(random, shape, 0.7)
+    scan = random.normal(200, 4, (96, 2560))
+    scan[:, 288:608] = crop
+    difference = emdiffuse.restore(scan)[:, 288:608] - emdiffuse.restore(crop)[:]
+    assert difference[:, 48:-48].std() < 1
+
+
 def noises():
     random, shape = np.random.default_rng(1), (192, 192)
     white, correlated = grain(random, shape, 0), grain(random, shape, 0.6)
