@@ -6,6 +6,7 @@ depend on the tiles. Boxes are in pixels of the result.
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
 from functools import lru_cache, partial
 from itertools import pairwise, product
 from math import ceil, prod
@@ -18,6 +19,7 @@ from torch import Tensor
 
 from emdiffuse.config import Sampler
 from emdiffuse.core.boxes import Box, round_up_to_multiple, shape_of
+from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.core.tiles import TILE_MULTIPLE
 from emdiffuse.models.devices import upload
 from emdiffuse.models.inference import RestorationModel
@@ -111,7 +113,9 @@ class RemovalProbes:
         boxes = self._probe_boxes(slices[self.model.description.context], block)
         mosaics = [np.block([[self.read_probe(z, box) for box in row] for row in boxes]) for z in slices]
         stack = view.convert_image(upload(np.stack(mosaics), self.model.working_device))
-        scan, result = scan_and_result(self.model, stack, self.sampler)
+        # A probe is no step of the tile's progress, but the many steps of a published one can be cancelled.
+        with after_each_evaluation(lambda: None) if self.model.description.native else nullcontext():
+            scan, result = scan_and_result(self.model, stack, self.sampler)
         slice_cells = prod(ceil(length / self.cell) for length in self.shape)
         return typical_of_probes(scan, result, self.scale, slice_cells)
 
