@@ -4,10 +4,12 @@ Every check raises ValueError with one sentence that begins with the key.
 """
 
 import re
+from collections import defaultdict
+from itertools import filterfalse
 
 from emdiffuse.config import layout
 from emdiffuse.config.entries import Entries
-from emdiffuse.config.restorations import DEFAULT_LABEL, Restoration
+from emdiffuse.config.restorations import DEFAULT_LABEL
 from emdiffuse.config.shipped import is_shipped_name
 
 MIN_TELLING_LENGTH = 3
@@ -39,29 +41,35 @@ def check_groups(config: Entries) -> None:
                 f"datasets.{item.dataset}: its export '{item.file_name}' would have the name of a group, an "
                 "index or measured slices; rename the dataset"
             )
-        if group:
-            _require_neutral_names(config, item, group)
+    _require_neutral_names(config)
 
 
-def _require_neutral_names(config: Entries, item: Restoration, group: str) -> None:
+def _require_neutral_names(config: Entries) -> None:
     """Refuse a model or a variant that is named after another group or its specimen: exports cite both."""
-    cited = [
-        name for name in (*item.models, item.label) if name != DEFAULT_LABEL and not is_shipped_name(name)
+    citing = defaultdict(list)
+    for item in config.restorations:
+        if item.dataset in config.datasets and (group := config.datasets[item.dataset].group):
+            for name in {*item.models, item.label} - {DEFAULT_LABEL}:
+                citing[name].append((group, item.dataset))
+    owners = [
+        (word, dataset.group)
+        for name, dataset in config.datasets.items()
+        if dataset.group
+        for word in (name, dataset.group)
     ]
-    for specimen, dataset in config.datasets.items() if cited else ():
-        if dataset.group in (None, group):
-            continue
-        for foreign in (specimen, str(dataset.group)):
-            is_telling = len(foreign) >= MIN_TELLING_LENGTH and not _contains(
-                f"{group} {item.dataset}", foreign
-            )
-            if is_telling and (name := next((name for name in cited if _contains(name, foreign)), None)):
-                raise ValueError(
-                    f"restorations: the files for the group '{group}' would cite '{name}', and so name "
-                    f"'{foreign}' of another group; give it a neutral name"
-                )
+    for name in filterfalse(is_shipped_name, citing):
+        for word, owner in owners:
+            if len(word) < MIN_TELLING_LENGTH or not _contains(name, word):
+                continue
+            for group, specimen in citing[name]:
+                if group != owner and not _contains(f"{group} {specimen}", word):
+                    raise ValueError(
+                        f"restorations: the files for the group '{group}' would cite '{name}', and so name "
+                        f"'{word}' of another group; give it a neutral name"
+                    )
 
 
 def _contains(text: str, name: str) -> bool:
     """Return whether a name occurs in a text, and not just within a longer word or number."""
-    return bool(re.search(rf"(?<![^\W_]){re.escape(name.casefold())}(?![^\W_])", text.casefold()))
+    text, name = text.casefold(), name.casefold()
+    return name in text and bool(re.search(rf"(?<![^\W_]){re.escape(name)}(?![^\W_])", text))

@@ -83,11 +83,11 @@ def test_report_shows_the_markers_and_the_training_of_the_denoiser(project):
     assert "restorer" not in text
 
 
-@pytest.mark.parametrize("name", ["liver.html", "index.html"])
-def test_page_holds_no_marker(project, name):
+@pytest.mark.parametrize(("name", "word"), [("liver.html", "mine"), ("index.html", "liver")])
+def test_page_holds_no_marker(project, name, word):
     text = (project.folder / "results/exported/meier" / name).read_text(encoding="utf-8")
     pictures = embedded_pictures(text)
-    assert "liver" in text and MARKER not in text
+    assert word in text and MARKER not in text
     assert len(pictures) >= 4 and not any(shows_grating(picture) for picture in pictures)
 
 
