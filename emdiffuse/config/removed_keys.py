@@ -13,7 +13,7 @@ from emdiffuse.config.models import Model
 from emdiffuse.config.restorations import Restoration
 from emdiffuse.runtime.errors import ConfigError
 
-SCAN_AGAIN = "scan some fields twice, or also slowly, and give the folder of these pairs to `emdiffuse init`"
+SCAN_AGAIN = "scan some fields twice, or also slowly, and give `emdiffuse init` these pairs beside your data"
 SINGLE_SCANS = f"a denoiser no longer learns from single noisy scans; {SCAN_AGAIN}"
 STOPPED_TRAINING = " (emdiffuse 0.8.0 can finish a stopped training of this kind)"
 

@@ -309,7 +309,7 @@ class NoiseCheck(CheckResult):
         if self.stack_gain and not self.neighbours:
             return "Check again with `--neighbours`, which denoises it as a volume."
         if self._meets_unfamiliar_noise:
-            return f"The model does not know this noise: {SCAN_AGAIN}, which trains a denoiser."
+            return f"The model does not know this noise. To train one that does, {SCAN_AGAIN}."
         if self.outcome == "better":
             return RESTORE_ADVICE
         if self.outcome == "good":
