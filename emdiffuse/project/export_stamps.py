@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from emdiffuse.config import layout
 from emdiffuse.config.restorations import DEFAULT_LABEL
+from emdiffuse.project.export_names import PRETRAINED
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.provenance import digest
 
@@ -44,16 +45,21 @@ def exported_result(results: Path, file: Path) -> Path | None:
     path_digest = parse_stamp(Manifest(file).history).path_digest
     names = (re.sub(r"-earlier-\d+", "", name) for name in (file.name, file.parent.name))
     stems = {name.removesuffix(ending) for name in names for ending in layout.EXPORT_EXTENSIONS.values()}
-    stores = (layout.restored_store(results, *parts) for stem in stems for parts in _readings(stem))
+    stores = (layout.restored_store(results, *parts) for stem in stems for parts in _readings(results, stem))
     return next((store for store in stores if export_stamp(store, []).path_digest == path_digest), None)
 
 
-def _readings(name: str) -> Iterator[tuple[str, str]]:
+def _readings(results: Path, name: str) -> Iterator[tuple[str, str]]:
     """Yield each dataset and label that the name of an export may stand for."""
     yield name, DEFAULT_LABEL
     yield name.removeprefix(layout.measured_name("")), MEASURED_LABEL
     for hyphen in re.finditer("-", name):
-        yield name[: hyphen.start()], name[hyphen.end() :]
+        dataset, label = name[: hyphen.start()], name[hyphen.end() :]
+        yield dataset, label
+        if PRETRAINED in label:  # it stands for another label, which is usually the name of a trained model
+            stores = results.glob(layout.restored_store(Path(), escape(dataset), "*").as_posix())
+            models = results.parent.glob(layout.model(Path(), "*").as_posix())
+            yield from ((dataset, path.parent.name) for path in (*stores, *models))
 
 
 def existing_exports(results: Path, dataset: str) -> dict[Path, Path]:

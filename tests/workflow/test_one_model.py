@@ -7,6 +7,8 @@ import pytest
 import tifffile
 from small_project import Project
 
+from emdiffuse.project.export_stamps import existing_exports
+
 pytestmark = pytest.mark.slow
 
 
@@ -37,6 +39,8 @@ def test_specimen_gets_the_model_that_has_won_or_no_result(tmp_path, specimen, c
     project.run()
     assert exported(project) == ["cell-pretrained.tif", "other.tif"]
     assert (tmp_path / "results/exported/cell-pretrained.html").exists() and not project.pending()
+    (store,) = existing_exports(tmp_path / "results", "cell").values()
+    assert store.parent.name == "mine"
 
     # A network that has hardly been trained stands for a winner that does harm here.
     update(tmp_path / "experiments/mine/best/metrics.json", verdict="1.00 dB better")

@@ -29,6 +29,7 @@ from emdiffuse.acquisition.pairs.held_out import require_held_out
 from emdiffuse.config import layout
 from emdiffuse.config.restorations import shown_name
 from emdiffuse.project.delivery import arrange_exports
+from emdiffuse.project.export_names import pretrained_labels
 from emdiffuse.project.jobs.orders import BLOCKED, FAILED, outcome, read_batch, read_order, stop_batch
 from emdiffuse.project.notices import startup_notices
 from emdiffuse.project.running.agenda import Agenda
@@ -624,7 +625,8 @@ def has_saved_work(run: WorkflowRun, job: ScheduledJob, since: float) -> bool:
     if job.rule == "export_result" and (format := run.config.export):
         (item,) = (entry for entry in run.config.restorations if f"{entry.dataset}/{entry.label}" == job.name)
         group = run.config.datasets[item.dataset].group
-        names = (layout.measured_name(item.dataset), item.file_name)
+        renamed = item.but(name=pretrained_labels(run.config).get(item.label, item.label))
+        names = (layout.measured_name(item.dataset), item.file_name, renamed.file_name)
         files = [layout.exported_path(run.results, name, format, group) for name in names]
         is_writing = any(has_new_files(record_folders(file, WRITING_ACTIVITY), since) for file in files)
         return is_writing or is_newer(files[0], since)  # finished measured slices are kept
