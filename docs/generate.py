@@ -24,6 +24,24 @@ from emdiffuse.config.reading import Reading
 DOCS = Path(__file__).resolve().parent
 PROMISED = DOCS.parent / "tests/compat/promised.txt"
 """The stable Python names, one per line."""
+UNDOCUMENTED = {
+    "emdiffuse.__version__": "The version, as text.",
+    "emdiffuse.cli.app": "The command line, as a Typer application.",
+}
+"""Descriptions of those that cannot have a docstring."""
+SECTIONS_FOR_DEVELOPERS = (
+    "disturbances",
+    "noise",
+    "patches",
+    "augmentation",
+    "scan_noise",
+    "network",
+    "mean",
+    "tiling",
+)
+"""Sections whose keys are only listed; `emdiffuse schema` explains them."""
+PROJECT_DEFAULTS = {"float32": "`auto`", "equal_brightness": "`true`", "optimizer": "`muon`"}
+"""Defaults that a project gives in place of those of the schema."""
 MARK = "<!-- The rest of this page is written by `python docs/generate.py`. -->\n"
 
 
@@ -34,28 +52,36 @@ def pages() -> dict[Path, str]:
 
 
 def configuration() -> str:
-    """Return the tables of all keys, in the order in which they are nested in the file."""
+    """Return the tables of the keys, in the order in which they are nested in the file."""
     schema = json_schema()
     paths = {"": ""}
     _locate_sections(schema, schema["$defs"], "", paths)
-    fine_tuning = fine_tuning_defaults("emdiffuse-n")
     lines = []
     for name, path in paths.items():
         section = schema["$defs"].get(name, schema)
-        heading = (
-            f"{'###' if '.' in path.replace('.NAME', '') else '##'} `{path}`" if path else "## Top level"
-        )
-        lines += ["", heading]
-        lines += ["", "| key | type | default | meaning |", "| --- | --- | --- | --- |"]
-        inherited = Reading.model_fields if name == "Dataset" else ()  # less important than `source`
-        for key, value in sorted(section["properties"].items(), key=lambda item: item[0] in inherited):
-            default = "required" if key in section.get("required", ()) else _default(value)
-            tuned = _default({"default": fine_tuning.get(name.lower(), {}).get(key)})
-            if tuned not in ("", default):
-                default = f"{tuned}; from scratch {default}"
-            meaning = _table_text(value.get("description", ""))
-            lines.append(f"| `{key}` | {_type(value, paths)} | {default} | {meaning} |")
+        level = "###" if "." in path.replace(".NAME", "") else "##"
+        lines += ["", f"{level} `{path}`" if path else "## Top level", ""]
+        if path.rpartition(".")[2] in SECTIONS_FOR_DEVELOPERS:
+            lines.append(", ".join(f"`{key}`" for key in section["properties"]))
+        else:
+            lines += _table_of_keys(name, section, paths)
     return "\n".join(lines) + "\n"
+
+
+def _table_of_keys(name: str, section: dict[str, Any], paths: dict[str, str]) -> Iterator[str]:
+    """Yield the rows of a section, with the defaults that a project gives."""
+    yield from ("| key | type | default | meaning |", "| --- | --- | --- | --- |")
+    fine_tuning = fine_tuning_defaults("emdiffuse-n").get(name.lower(), {})
+    inherited = Reading.model_fields if name == "Dataset" else ()  # less important than `source`
+    for key, value in sorted(section["properties"].items(), key=lambda item: item[0] in inherited):
+        default = "required" if key in section.get("required", ()) else _default(value)
+        tuned = _default({"default": fine_tuning.get(key)})
+        if key in PROJECT_DEFAULTS:
+            default = PROJECT_DEFAULTS[key]
+        elif tuned not in ("", default):
+            default = f"{tuned}; from scratch {default}"
+        meaning = _table_text(value.get("description", ""))
+        yield f"| `{key}` | {_type(value, paths)} | {default} | {meaning} |"
 
 
 def _locate_sections(schema: Any, definitions: dict[str, Any], path: str, paths: dict[str, str]) -> None:
@@ -239,18 +265,15 @@ def api() -> str:
     """Return the documentation of the main functions, and a list of the other stable names."""
     main = [f"emdiffuse.{name}" for name in ("open", "restore", "check")]
     lines = [line for name in main for line in _function(name)]
-    packages: dict[str, list[str]] = {}
-    for name in dict.fromkeys(["emdiffuse.__version__", *PROMISED.read_text(encoding="utf-8").split()]):
-        if name not in main:
-            packages.setdefault(name.split(".")[1], []).append(f"`{name}`")
-    lines += [
-        "",
-        "## Other stable names",
-        "",
-        "These are for programs that extend emdiffuse; `help` shows their documentation.",
-        "",
-    ]
-    return "\n".join([*lines, *(f"- {', '.join(names)}" for names in packages.values())]) + "\n"
+    lines += ["", "## Other stable names", "", "`help` shows their parameters.", ""]
+    names = PROMISED.read_text(encoding="utf-8").split()
+    lines += [f"- `{name}`: {_summary(name)}" for name in names if name not in main]
+    return "\n".join(lines) + "\n"
+
+
+def _summary(name: str) -> str:
+    """Return the first line of the documentation of a name."""
+    return UNDOCUMENTED.get(name) or inspect.getdoc(pkgutil.resolve_name(name)).splitlines()[0]
 
 
 def _function(name: str) -> Iterator[str]:
