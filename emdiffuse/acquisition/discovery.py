@@ -44,13 +44,12 @@ from emdiffuse.readers.canvas import CANVAS_ADVICE, UnequalSectionsError
 from emdiffuse.readers.continuity import (
     CANNOT_TELL,
     MIN_COMPARABLE_SIDE,
-    are_separate_images,
     are_unrelated,
-    show_same_field,
 )
 from emdiffuse.readers.labels import open_segmentation
 from emdiffuse.readers.names import group_into_stacks
 from emdiffuse.readers.parts import MissingPartError
+from emdiffuse.readers.separate_images import are_separate_images, show_same_field
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.manifest import Manifest, is_own_folder
 from emdiffuse.runtime.files.outputs import is_own_output

@@ -33,7 +33,7 @@ from emdiffuse.enhance.one_file import (
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.procedure import methods_paragraph
 from emdiffuse.models.description import read_description
-from emdiffuse.readers import open_stack
+from emdiffuse.readers.stacks import open_stack
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.mentions import filter_messages, with_user_paths
 from emdiffuse.runtime.progress import format_duration, logger, progress

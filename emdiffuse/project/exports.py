@@ -22,7 +22,7 @@ from emdiffuse.project.delivery import withdraw
 from emdiffuse.project.export_stamps import MEASURED_LABEL, export_stamp
 from emdiffuse.project.faults import known_fault
 from emdiffuse.project.measured_slices import MeasuredSlices
-from emdiffuse.readers.continuity import are_separate_images
+from emdiffuse.readers.separate_images import are_separate_images
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement

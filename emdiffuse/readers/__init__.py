@@ -10,17 +10,14 @@ Conventions
   source, imports none, because the workflow does so at every start.
 """
 
-from dataclasses import replace
-from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from emdiffuse.config.extensions import COMPRESSION_EXTENSIONS, FORMAT_BY_EXTENSION, SUFFIXES, format_of_file
+from emdiffuse.config.extensions import COMPRESSION_EXTENSIONS, FORMAT_BY_EXTENSION, SUFFIXES
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import image_files, parse_source, require_source, source_files, source_text
+from emdiffuse.config.sources import source_files
+from emdiffuse.readers.stacks import open_stack
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.paths import PathLike
-from emdiffuse.runtime.remedies import opening
-from emdiffuse.runtime.system import as_posix
 
 if TYPE_CHECKING:
     from emdiffuse.readers.base import Source
@@ -72,6 +69,13 @@ def open_source(
     return apply_reading(open_stack(source, reading, repair=repair, images=images, canvas=canvas), reading)
 
 
+def open_array(array: Any, reading: Reading) -> Source:
+    """Open an array that `arrays.snapshot` has accepted as a stack of slices."""
+    from emdiffuse.readers.arrays import as_source
+
+    return apply_reading(as_source(array, reading), reading)
+
+
 def apply_reading(source: Source, reading: Reading) -> Source:
     """Apply the reading options: crop, data bar, NaN mask, missing chunks and omitted slices."""
     source.masked = reading.nan == "mask"
@@ -96,50 +100,3 @@ def apply_reading(source: Source, reading: Reading) -> Source:
 
         exclude_slices(source, reading.without)
     return source
-
-
-def open_stack(
-    source: PathLike,
-    reading: Reading,
-    repair: bool = False,
-    images: bool = False,
-    labels: bool = False,
-    canvas: bool = False,
-) -> Source:
-    """Open the files of a source, without the options of `apply_reading`.
-
-    * repair, images, canvas: see `open_source`.
-    * labels: whether to open it as a mask or as labels, which keep their stored values and type.
-    """
-    from emdiffuse.readers.arrivals import arrived_files
-    from emdiffuse.readers.contents import Location
-    from emdiffuse.readers.selection import open_location
-
-    source = source_text(source)
-    parsed = parse_source(source)
-    path = parsed.path
-    kind = parsed.kind
-    file = Path(parsed.path)
-    is_local = not parsed.remote and file.exists()
-    if is_local and not (file.is_file() or file.is_dir()):
-        raise DataError(
-            f"{source}: not a file or a folder, but a pipe or a device; save the data to a file first"
-        )
-    location = Location(
-        source, as_posix(path), kind, parsed.inside, reading.raw, labels=labels, canvas=canvas
-    )
-    if kind == "image":  # a TIFF or another picture, or a folder or pattern of files
-        files = arrived_files(source, image_files(path), reading)
-        if len(files) > 1 or (reading.step is not None and file.is_dir()):
-            from emdiffuse.readers.series import open_series
-
-            with opening(source):
-                return open_series(location, files, reading, repair, images)
-        location = replace(location, path=files[0].as_posix(), kind=format_of_file(files[0].name))
-    else:
-        require_source(source, parsed)
-    # What remains is a single file or store.
-    if reading.step is not None:
-        raise DataError(f"{source}: `step` is for numbered files, but this is a single one; remove it")
-    with opening(source):
-        return open_location(replace(location, canvas=canvas and reading.series is None), reading)

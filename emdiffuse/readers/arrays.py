@@ -25,7 +25,6 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.core.boxes import intersect, relative_to, shape_of
-from emdiffuse.readers import apply_reading
 from emdiffuse.readers.axes import axis_letters, find_layout
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import Axis, Index, Location, as_box, named_axes
@@ -95,17 +94,17 @@ class ArraySource(Source):
             return self._layout.to_zyx(np.array(self._array[self._layout.region(z0, z1, y, x)], self.stored))
 
 
-def open_array(array: Any, reading: Reading) -> Source:
-    """Open an array that `snapshot` accepted as a stack of slices."""
+def as_source(array: Any, reading: Reading) -> Source:
+    """Open an array that `snapshot` has accepted, without the options of `apply_reading`."""
     location = _zarr_location(array)
     if location is None:
-        return apply_reading(ArraySource(array, reading=reading), reading)
+        return ArraySource(array, reading=reading)
     from emdiffuse.readers.selection import open_location
 
     source = open_location(location, reading)
     # An array with a single slice stays a volume; only one plane out of a longer array is a flat image.
     source.flat = source.shape[0] == 1 and array.shape[0] > 1
-    return apply_reading(source, reading)
+    return source
 
 
 def snapshot(array: Any) -> Any:

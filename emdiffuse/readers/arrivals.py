@@ -16,7 +16,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
-from emdiffuse.readers import open_stack
+from emdiffuse.readers.files import locate, open_file
 from emdiffuse.readers.names import FileNumbers, number_slices, usual_step
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
@@ -126,7 +126,11 @@ def count_readable_slices(file: Path | str, reading: Reading) -> int:
     """Return the number of slices in one file of a stack; 0 if it cannot be read to its end."""
     channel = 0 if reading.channel == ALL_CHANNELS else reading.channel
     reading = reading.but(channel=channel, step=None)
-    with suppress(EmdiffuseError), silence_logging(), closing(open_stack(file, reading)) as source:
+    with (
+        suppress(EmdiffuseError),
+        silence_logging(),
+        closing(open_file(locate(file, reading), reading)) as source,
+    ):
         source.masked = True  # NaN is no sign of an unfinished file
         source.require_chunks(fill=reading.missing_chunks == "fill")
         source.require_last_row()

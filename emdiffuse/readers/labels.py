@@ -26,13 +26,13 @@ from emdiffuse.config.reading import InMemoryMask, Reading
 from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.boxes import Box, central_box, round_up_to_multiple, shape_of
 from emdiffuse.imaging.segmentations import is_enlarged_image, is_segmentation, is_shot_noise
-from emdiffuse.readers import open_stack
 from emdiffuse.readers.arrays import ArraySource, snapshot
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import bounding_box, read_at_indices
 from emdiffuse.readers.corrected import SourceView, UprightSource, as_upright
 from emdiffuse.readers.mirroring import require_recorded_directions
 from emdiffuse.readers.placing import locate_layer, require_overlap
+from emdiffuse.readers.stacks import open_stack
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.grids import grid_boxes, grid_shape
 from emdiffuse.stores.placement import CoordinateMap, nearest_voxel

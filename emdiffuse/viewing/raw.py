@@ -15,9 +15,9 @@ from pathlib import Path
 
 from emdiffuse.config import layout
 from emdiffuse.config.reading import Reading
-from emdiffuse.readers import open_stack
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.measured import measured_values
+from emdiffuse.readers.stacks import open_stack
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.placement import GridStep

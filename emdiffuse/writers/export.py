@@ -22,14 +22,16 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.voxel_sizes import complete_voxel_size
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
-from emdiffuse.readers import open_source, open_stack
+from emdiffuse.readers import open_source
 from emdiffuse.readers.base import DTYPES
-from emdiffuse.readers.continuity import CANNOT_TELL, are_separate_images
+from emdiffuse.readers.continuity import CANNOT_TELL
 from emdiffuse.readers.corrected import as_upright
 from emdiffuse.readers.formats.zarr import read_node
 from emdiffuse.readers.labels import open_labels, open_segmentation, warp_labels
 from emdiffuse.readers.ome_images import StoredImage, declares_image, find_images
 from emdiffuse.readers.placing import require_overlap
+from emdiffuse.readers.separate_images import are_separate_images
+from emdiffuse.readers.stacks import open_stack
 from emdiffuse.readers.state import fingerprint_files
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.files.additions import image_metadata

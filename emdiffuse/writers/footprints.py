@@ -24,11 +24,11 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.extensions import format_of_file
 from emdiffuse.config.reading import Reading
-from emdiffuse.readers import open_stack
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import Location
 from emdiffuse.readers.labels import open_labels
 from emdiffuse.readers.selection import open_location
+from emdiffuse.readers.stacks import open_stack
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.files.additions import image_metadata, json_or_empty
 from emdiffuse.runtime.files.embedded import detect_suffix

@@ -108,11 +108,16 @@ def test_packages_have_no_import_cycle():
     assert len(list(graphlib.TopologicalSorter(graph).static_order())) >= len(graph)  # or CycleError
 
 
-def test_entrances_and_the_decision_have_no_import_cycle():
-    graph = {
-        path.stem: {name.split(".")[1] for name in imported_modules(path) if name.startswith("enhance.")}
-        for path in (PACKAGE / "enhance").glob("*.py")
-    }
+@pytest.mark.slow
+def test_modules_have_no_import_cycle():
+    """Imports inside functions count too."""
+    names = (path.relative_to(PACKAGE).with_suffix("") for path in PACKAGE.rglob("*.py"))
+    files = {".".join(name.parts).removesuffix(".__init__"): PACKAGE / f"{name}.py" for name in names}
+
+    def module_of(name):
+        return name if name in files else name.rpartition(".")[0]
+
+    graph = {module: set(map(module_of, imported_modules(file))) for module, file in files.items()}
     assert len(list(graphlib.TopologicalSorter(graph).static_order())) >= len(graph)  # or CycleError
 
 

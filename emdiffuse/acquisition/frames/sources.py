@@ -6,8 +6,7 @@ from typing import Any
 from emdiffuse.config import Dataset
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.config.removed_keys import removed_key_error
-from emdiffuse.readers import open_source
-from emdiffuse.readers.arrays import open_array
+from emdiffuse.readers import open_array, open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.errors import DataError
 

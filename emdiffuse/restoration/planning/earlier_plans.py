@@ -1,13 +1,11 @@
 """Translate the plans of earlier versions."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from emdiffuse.config import Sampler
 from emdiffuse.config.settings import Record
 from emdiffuse.decision.steps import Denoise, Enlarge, FillGaps, Steps
 from emdiffuse.stores.provenance import digest
-
-if TYPE_CHECKING:
-    from emdiffuse.restoration.planning.plan import Plan
 
 RETIRED_FIELDS = (
     *("evened", "denoises_empty", "finds_far_padding", "smooth_consistency", "weakened_by_trust"),
@@ -21,31 +19,29 @@ def without_retired_fields(content: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in content.items() if key not in RETIRED_FIELDS}
 
 
-def unlisted_steps(plan: Plan, content: dict[str, Any]) -> Steps:
+def unlisted_steps(content: dict[str, Any], sampler: Sampler, has_denoiser: bool) -> Steps:
     """Return the steps of a plan up to 0.8.0, given the `content` of its file."""
-    strength = plan.sampler.strength
-    if plan.facts.task == "emdiffuse-r":
+    strength = sampler.strength
+    if content["facts"].get("task") == "emdiffuse-r":
         return (Enlarge(strength),)
-    stored = content.get("denoising") or _unrecorded_denoising(plan)
-    is_applied_by_trust = plan.trust is not None and plan.sampler.consistent is None and strength > 0
+    stored = content.get("denoising") or _unrecorded_denoising(sampler, content["images"], has_denoiser)
+    is_applied_by_trust = content.get("trust") is not None and sampler.consistent is None and strength > 0
     weight = 1.0 if is_applied_by_trust else strength
     denoise = Denoise(stored["slices"], stored["neighbours"], weight, stored["shown_in_result"])
-    if plan.images:
+    if content["images"]:
         return (denoise,)
     return denoise, FillGaps(content.get("cubic", False), strength, strength, stored.get("returned_detail"))
 
 
-def _unrecorded_denoising(plan: Plan) -> dict[str, Any]:
+def _unrecorded_denoising(sampler: Sampler, images: bool, has_denoiser: bool) -> dict[str, Any]:
     """Return the field `denoising` for a plan up to commit 8981ede4, which lacks it."""
-    sampler = plan.sampler
-    has_denoiser = plan.denoiser_provenance is not None
-    if plan.images:
+    if images:
         slices = "all" if sampler.strength else "none"
     elif sampler.denoise_first is False:
         slices = "none"
     else:
         slices = "all" if has_denoiser and sampler.denoise_first else "noisy"
-    is_shown = plan.images or has_denoiser
+    is_shown = images or has_denoiser
     return {"slices": slices, "neighbours": bool(sampler.neighbours), "shown_in_result": is_shown}
 
 

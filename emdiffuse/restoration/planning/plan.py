@@ -515,4 +515,5 @@ def read_plan(path: Path) -> Plan:
             path,
         )
 
-    return plan.but(steps=plan.steps or unlisted_steps(plan, content), folder=path.parent)
+    steps = plan.steps or unlisted_steps(content, plan.sampler, plan.denoiser_provenance is not None)
+    return plan.but(steps=steps, folder=path.parent)

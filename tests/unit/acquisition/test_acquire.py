@@ -19,7 +19,8 @@ from emdiffuse.acquisition.conversion import streaming
 from emdiffuse.acquisition.defects.screening import screen_stack
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.reading import Reading
-from emdiffuse.readers.arrays import ArraySource, open_array
+from emdiffuse.readers import open_array
+from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.runtime.errors import AccessError, ConfigError, DataError, EmdiffuseError
 from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
 from emdiffuse.stores.survey import InputSurvey

@@ -9,7 +9,7 @@ import zarr
 
 import emdiffuse
 from emdiffuse.config.reading import Reading
-from emdiffuse.readers import arrays
+from emdiffuse.readers import arrays, open_array
 from emdiffuse.readers.contents import Axis
 from emdiffuse.runtime.errors import DataError
 
@@ -136,13 +136,13 @@ def test_other_objects_are_converted_or_refused():
 )
 def test_zarr_array_on_disk_is_opened_by_its_path(tmp_path, depth, choice, flat):
     array = zarr.create_array(tmp_path / "a.zarr", name="raw", data=VALUES[:depth])
-    source = arrays.open_array(array, Reading(**choice))
+    source = open_array(array, Reading(**choice))
     assert (source.files, source.flat) == ([tmp_path / "a.zarr/raw"], flat)
 
 
 def test_zarr_array_in_memory_keeps_its_names_and_takes_the_options():
     array = zarr.create_array({}, data=VALUES, dimension_names=list("xcy"))
-    source = arrays.open_array(array, Reading(channel=2, crop={"x": (1, 3)}))
+    source = open_array(array, Reading(channel=2, crop={"x": (1, 3)}))
     np.testing.assert_array_equal(source.plane(0), VALUES[1:3, 2].T)
 
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from scipy.ndimage import gaussian_filter, gaussian_filter1d
 
-from emdiffuse.readers import continuity, open_source, parts
+from emdiffuse.readers import continuity, open_source, parts, separate_images
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.readers.corrected import as_upright
 from emdiffuse.runtime.errors import DataError
@@ -114,14 +114,14 @@ def test_most_neighbours_decide_whether_images_are_related(tmp_path, letters, un
     files = [tmp_path / f"{number}.npy" for number in range(9, 9 + len(letters))]
     for file, letter in zip(files, letters, strict=True):
         np.save(file, FIELDS[letter])
-    assert continuity.are_separate_images(files[::-1]) == unrelated
+    assert separate_images.are_separate_images(files[::-1]) == unrelated
 
 
 @pytest.mark.parametrize("other", [FIELDS["b"][1:], FIELDS["b"][:, 1:], fields("bc"), np.zeros(3)])
 def test_small_images_volumes_and_unreadable_files_are_not_compared(tmp_path, other):
     np.save(tmp_path / "1.npy", FIELDS["a"])
     np.save(tmp_path / "2.npy", other)
-    assert continuity.show_same_field([tmp_path / "1.npy", tmp_path / "2.npy"]) is None
+    assert separate_images.show_same_field([tmp_path / "1.npy", tmp_path / "2.npy"]) is None
 
 
 def test_data_bar_is_left_out_of_the_comparison():

@@ -11,10 +11,11 @@ import tifffile
 from PIL import Image
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.readers import open_source, open_stack, series
+from emdiffuse.readers import open_source, series
 from emdiffuse.readers.canvas import UnequalSectionsError, have_similar_shapes, read_on_canvas
 from emdiffuse.readers.contents import Location
 from emdiffuse.readers.parts import MissingPartError
+from emdiffuse.readers.stacks import open_stack
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.writers import VolumeFormat, write
 from emdiffuse.writers.output_image import OutputImage

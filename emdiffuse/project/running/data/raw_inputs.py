@@ -31,7 +31,6 @@ from emdiffuse.config.sources import MARKER_FILES, is_pattern, parse_source, sou
 from emdiffuse.project.export_stamps import existing_exports, export_stamp
 from emdiffuse.project.running.data.losses import MAX_HASHED_BYTES, lost_files, sha256_of
 from emdiffuse.project.running.earlier_runs import without_permissions
-from emdiffuse.readers import open_stack
 from emdiffuse.readers.arrivals import (
     arrived_files,
     ordered_files,
@@ -40,6 +39,7 @@ from emdiffuse.readers.arrivals import (
     waiting_files,
 )
 from emdiffuse.readers.names import sort_slices
+from emdiffuse.readers.stacks import open_stack
 from emdiffuse.readers.state import files_in
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.files.additions import json_or_empty

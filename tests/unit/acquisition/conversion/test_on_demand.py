@@ -7,7 +7,8 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.acquisition.defects import repair
 from emdiffuse.config.reading import Reading
-from emdiffuse.readers.arrays import ArraySource, open_array
+from emdiffuse.readers import open_array
+from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.readers.labels import mask_as_setting
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.provenance import stage_provenance

@@ -9,7 +9,8 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.defects import evidence, findings
 from emdiffuse.acquisition.defects.examination import findings_with_changes
 from emdiffuse.config.reading import Crop, Reading
-from emdiffuse.readers.arrays import ArraySource, open_array
+from emdiffuse.readers import open_array
+from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.volume import open_volume
 

@@ -8,10 +8,11 @@ import pytest
 from PIL import Image, PngImagePlugin
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.readers import open_source, open_stack
+from emdiffuse.readers import open_source
 from emdiffuse.readers.contents import Location
 from emdiffuse.readers.formats import pictures
 from emdiffuse.readers.reasons import ReadFailure
+from emdiffuse.readers.stacks import open_stack
 from emdiffuse.runtime.errors import DataError
 
 PLANE = np.arange(24, dtype=np.uint8).reshape(4, 6)

@@ -7,10 +7,11 @@ import pytest
 import tifffile
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.readers import base, open_source, open_stack, series
+from emdiffuse.readers import base, open_source, series
 from emdiffuse.readers.contents import Location
 from emdiffuse.readers.formats import tiff
 from emdiffuse.readers.formats import tiff as tiff_parts
+from emdiffuse.readers.stacks import open_stack
 from emdiffuse.runtime.errors import DataError
 
 PLANE = np.arange(8 * 12, dtype=np.uint8).reshape(8, 12)
