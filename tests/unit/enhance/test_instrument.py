@@ -110,7 +110,7 @@ def test_aligned_slices_are_left_as_they_are(instrument, specimen, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", ["", "--model linear", "--model linear --thickness 1"])
+@pytest.mark.parametrize("options", ["", "--model linear", "--model linear --thickness 1 --no-align"])
 def test_the_one_hint_is_a_command_that_needs_no_further_hint(options, displaced):
     output = run("enhance", displaced, *options.split())
     first = displaced.with_stem("my stack_restored").read_bytes()
@@ -123,14 +123,15 @@ def test_the_one_hint_is_a_command_that_needs_no_further_hint(options, displaced
 
 @pytest.mark.slow
 def test_check_repeats_its_own_command_in_the_hint(displaced):
-    command = hinted_command(run("check", displaced, "--model", "linear"))
+    command = hinted_command(run("check", displaced, "--model", "linear", "--no-align"))
     assert command == ["check", str(displaced), "--model", "linear", "--instrument", "serial-sections"]
     assert "slices were moved" in run(*command)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("options", "message"), [("--model linear", "are not aligned"), ("--instrument sbf-sem", "were moved")]
+    ("options", "message"),
+    [("--model linear --no-align", "are not aligned"), ("--model linear", "were moved")],
 )
 def test_browser_shows_what_the_terminal_does(options, message, displaced, monkeypatch):
     import neuroglancer

@@ -48,7 +48,7 @@ def test_trust_falls_gradually_with_the_noise(truth):
 def test_noisy_slices_are_denoised_in_full_unless_it_is_switched_off(truth):
     stacks = [thick_slices(truth, FACTOR, Disturbances(noise=noise)) for noise in (0, 0.2)]
     clean, noisy = (measured(restore(slices)) for slices in stacks)
-    assert clean.denoiser is None and noisy.denoiser and noisy.denoised == 1
+    assert (clean.denoised, noisy.denoised) == (0, 1) and noisy.denoiser
     assert measured(restore(stacks[1], denoise_first=False)).denoiser is None
 
 
@@ -66,7 +66,7 @@ def test_own_model_finds_the_noise_of_tissue_that_is_off_centre(truth):
     [
         (Disturbances(), "vemdiffuse", {}),
         (DISTURBED, "vemdiffuse", {"consistent": True}),
-        (DISTURBED, own("clean-filler"), {}),
+        (DISTURBED, own("clean-filler"), {"denoise_first": False}),
     ],
     ids=["clean", "on request", "trained on clean slices"],
 )

@@ -43,9 +43,8 @@ def test_every_output_slice_is_real_or_in_exactly_one_gap(thickness):
 @pytest.mark.parametrize("thickness", [0, 1])
 def test_slices_end_up_at_their_positions(specimen, small_model, tmp_path, thickness):
     slices = specimen[KEPT, :48, :48]
-    restored = emdiffuse.restore(
-        slices, small_model, voxel_size=SIZE, positions=500 + 10 * KEPT, thickness=thickness
-    )
+    geometry = {"voxel_size": SIZE, "positions": 500 + 10 * KEPT, "thickness": thickness}
+    restored = emdiffuse.restore(slices, small_model, denoise_first=False, **geometry)
     restored.save(tmp_path / "a.tif")
     saved = tifffile.imread(tmp_path / "a.tif")
     np.testing.assert_array_equal(saved, [restored[z] for z in range(len(saved))])
