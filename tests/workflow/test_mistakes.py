@@ -161,13 +161,9 @@ def damaged_models(folder):
 
 def test_unusable_models_and_outputs_end_with_one_line_errors(folder, commands):
     models, text = damaged_models(folder)
-    small = {
-        "task": "vemdiffuse-i",
-        "datasets": ["a"],
-        "factor": 2,
-        "patches": {"size": 64},
-    }  # slices of 32 x 32
-    config = {**GOOD, "models": {**models, "small": small}, "restorations": []}
+    small = {"task": "emdiffuse-n", "datasets": ["pairs"], "patches": {"size": 64}}  # of images of 32 x 32
+    datasets = GOOD["datasets"] | {"pairs": {"degrade": {"dataset": "a", "noise": {"gaussian": 0.1}}}}
+    config = {"datasets": datasets, "models": {**models, "small": small}, "restorations": []}
     (folder / "my.yaml").write_text(yaml.safe_dump(config))
     (folder / "results/acquired/a.ome.zarr").mkdir(parents=True)
     (folder / "results/acquired/a.ome.zarr/notes.txt").write_text("years of work")
