@@ -479,7 +479,11 @@ class Life:
         self.stack.save(self.project, [z])
 
     def _exported(self, stack):
-        return self.project / f"results/exported/{stack.name}-{stack.model}{SUFFIXES[self.export]}"
+        named, fallback = (
+            self.project / f"results/exported/{stack.name}-{label}{SUFFIXES[self.export]}"
+            for label in (stack.model, "pretrained")
+        )
+        return fallback if stack.model == "own" and fallback.exists() else named  # if it lost its training
 
     def _earlier_outputs(self):
         return sorted([*self.project.glob("results/**/*-earlier-*"), *self.home.glob("single/*-earlier-*")])
