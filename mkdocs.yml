@@ -68,6 +68,7 @@ nav:
       - Training: benchmarks/training.md
       - Registration and alignment: benchmarks/alignment.md
       - Artefacts: benchmarks/artefacts.md
+      - Segmentation: benchmarks/segmentation.md
       - Speed: benchmarks/speed.md
   - Development:
       - Contributing: contributing.md
