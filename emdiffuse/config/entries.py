@@ -116,6 +116,11 @@ class Entries(Section):
         has_clean_images = (self.datasets[name].holds_clean_images for name in settings.datasets)
         return settings.task == "emdiffuse-n" and not all(has_clean_images)
 
+    def learns_from_single_scans(self, model: str) -> bool:
+        """Return whether a model of images has training data without partners; see `removed_keys`."""
+        settings = self.models[model]
+        return not (settings.volumetric or all(self.datasets[name].holds_pairs for name in settings.datasets))
+
     def sections_to_learn(self, model: str) -> list[str]:
         """Return the datasets whose thick slices a fine-tuned model must return; see `training.sections`.
 

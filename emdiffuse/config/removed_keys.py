@@ -50,9 +50,9 @@ def warn_of_removed_keys(values: dict[str, Any], config: Entries, where: str) ->
     for key, remedy in REFUSED_KEYS.items():
         if key in written:
             logger.warning("%s: `%s` now only keeps finished work; for new work, %s", where, key, remedy)
-    for name, model in config.models.items():
-        if not (model.volumetric or all(config.datasets[data].holds_pairs for data in model.datasets)):
-            logger.warning("%s: '%s' can be used only if it is finished, as %s", where, name, SINGLE_SCANS)
+    for name in filter(config.learns_from_single_scans, config.models):
+        message = "%s: the pretrained model replaces '%s' unless that is trained already, as %s"
+        logger.warning(message, where, name, SINGLE_SCANS)
 
 
 def refuse_removed_keys(entry: Model | Restoration, name: str) -> None:

@@ -44,6 +44,7 @@ from emdiffuse.decision.in_project import ProjectRequest, is_pinned_version
 from emdiffuse.decision.request import Request
 from emdiffuse.models.retired import ran_alone
 from emdiffuse.project.single_images import as_image, is_single_image, is_stack_without_gaps
+from emdiffuse.project.untrainable import without_untrainable_models
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import InputSurvey
 
@@ -85,6 +86,7 @@ def complete_config(config: Config, where: str = "config", folder: Path = Path()
     """Return the configuration of a run's `folder` with all its entries; errors begin with `where`."""
     if isinstance(config, Project):
         return config
+    config = without_untrainable_models(config, folder)
     project = _complete_entries(config, where, folder)
     images = _unmarked_images(config, project, folder)
     if images:

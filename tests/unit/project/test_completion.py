@@ -115,10 +115,9 @@ def test_more_time_changes_only_the_limits_of_a_training():
         {"network": {"channels": 64}},
         {"network": {"architecture": "unet"}},
         {"recipe": "published"},
-        {"datasets": ["a"]},
     ],
 )
-def test_other_networks_and_noisy_images_start_from_scratch(keys):
+def test_other_networks_start_from_scratch(keys):
     config = denoiser(**keys)
     assert config.models["own"].training.init_from is None
     assert config.compares_models(config.restorations[0]) == ("recipe" not in keys)
@@ -232,11 +231,12 @@ def test_trained_model_falls_back_on_the_pretrained_one_whatever_its_start(start
 
 
 def test_model_whose_result_another_restoration_reads_has_no_fallback():
-    models = {"own": {"task": "emdiffuse-n", "datasets": ["a"]}}
+    models = {"own": {"task": "emdiffuse-n", "datasets": ["scans"]}}
+    pairs = {"scans": {"pairs": {"folder": "scans"}}}
     denoising = {"dataset": "a", "model": "own"}
     filling = {"dataset": "a", "model": "linear", "real_slices": "own"}
-    assert project(models=models, restorations=[denoising]).requests["a/own"].fallbacks
-    chained = project(models=models, restorations=[denoising, filling])
+    assert project(others=pairs, models=models, restorations=[denoising]).requests["a/own"].fallbacks
+    chained = project(others=pairs, models=models, restorations=[denoising, filling])
     assert not chained.requests["a/own"].fallbacks
 
 
@@ -263,3 +263,17 @@ def test_rows_of_a_sheet_get_the_same_model_even_if_one_has_a_truth(tmp_path):
         restorations=[{"dataset": "*", "model": "own"}],
     )
     assert [config.requests[f"{row}/own"].fallbacks for row in "bc"] == [(("own", "vemdiffuse"),)] * 2
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_denoiser_of_single_scans_gives_way_unless_its_training_has_begun(tmp_path, has_begun):
+    if has_begun:
+        (tmp_path / "experiments/mine/run").mkdir(parents=True)
+    values = {
+        "datasets": {"a": {"source": "a.tif", "images": True}},
+        "models": {"mine": {"task": "emdiffuse-n", "datasets": ["a"]}},
+        "restorations": [{"dataset": "a", "model": "mine"}, {"dataset": "a", "model": "emdiffuse-n"}],
+    }
+    config = complete_config(validate(values, require_raw=False), folder=tmp_path)
+    assert ("mine" in config.models) == has_begun
+    assert [item.file_name for item in config.restorations] == ["a-mine"] * has_begun + ["a-emdiffuse-n"]
