@@ -25,6 +25,8 @@ MAX_SHOT_NOISE_CORRELATION = 0.2
 """Largest correlation of adjacent pixels in an image of single counts; in a mask of thin lines, it is 0.5."""
 MIN_ORIGINAL_SIDE = 16
 """Number of distinct rows and columns that are needed to recognise an image whose pixels were repeated."""
+MAX_NESTED_CLASSES = 5
+"""Number of classes that may lie one within the other, as a nucleolus does in a nucleus in a cell."""
 
 
 def is_segmentation(planes: Iterable[NDArray[Any]]) -> bool:
@@ -72,6 +74,17 @@ def is_enlarged_image(plane: NDArray[Any]) -> bool:
     original = rows[:, np.r_[True, (rows[:, 1:] != rows[:, :-1]).any(axis=0)]]
     is_enlarged = min(original.shape) >= MIN_ORIGINAL_SIDE and 4 * original.size <= plane.size
     return is_enlarged and not is_segmentation([original]) and not is_shot_noise(original)
+
+
+def is_posterised_image(plane: NDArray[Any]) -> bool:
+    """Return whether a plane (y, x) has flat regions only because an image has few grey levels.
+
+    Most steps then lead to the next level, whereas objects border on others of any number.
+    """
+    levels, ranks = np.unique(plane, return_inverse=True)
+    steps = np.abs(np.concatenate([np.diff(ranks, axis=axis).ravel() for axis in (0, 1)]))
+    is_gradual = np.count_nonzero(steps == 1) > MAX_UNIT_STEP_FRACTION * np.count_nonzero(steps)
+    return len(levels) > MAX_NESTED_CLASSES and bool(is_gradual)
 
 
 def _uniform_squares(plane: NDArray[Any]) -> NDArray[np.bool_]:

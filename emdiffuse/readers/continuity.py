@@ -19,8 +19,10 @@ MIN_COMPARABLE_SIDE = 64
 """Side of the smallest images in which common structure is reliably found."""
 MIN_SIMILARITY = 1.5
 """Similarity above which two images show the same field; that of unrelated ones is 1.0 to 1.3."""
-BAND_LIMITS = (0.2, 0.07)
-"""Frequencies below which images are compared, in cycles per pixel. Heavy noise leaves only the lowest."""
+FINE_LIMIT = 0.2
+"""Frequency below which images are compared, in cycles per pixel."""
+COARSE_LIMIT = 0.07
+"""The same for a second comparison, since heavy noise leaves only the lowest frequencies."""
 CANNOT_TELL = (
     "we cannot tell whether these files are consecutive slices, since their fields differ or noise hides "
     "what they have in common"
@@ -43,16 +45,25 @@ def similarity(first: NDArray[Any], second: NDArray[Any]) -> float:
     The spectrum is whitened, so that shading and data bars count little, and limited to low frequencies, so
     that noise does not hide the structure. Blank images count as similar.
     """
-    # Compute the cross-power spectrum of the tapered images.
     height, width = first.shape
-    taper = np.outer(np.hanning(height), np.hanning(width))
+    narrow = np.outer(np.hanning(height), np.hanning(width))
+    frequency = np.hypot(np.fft.fftfreq(height)[:, None], np.fft.rfftfreq(width))
+    phases, wide_phases = (_phase_differences(first, second, taper) for taper in (narrow, np.sqrt(narrow)))
+
+    def peak(phases: NDArray[Any], limit: float) -> float:
+        return _peak_height(np.fft.irfft2(phases * (frequency < limit), first.shape))
+
+    # At low frequencies, two similar organelles in the centre can match, and so can the rim of an aperture.
+    # So the match must show through both tapers.
+    coarse = min(peak(phases, COARSE_LIMIT), peak(wide_phases, COARSE_LIMIT))
+    return max(peak(phases, FINE_LIMIT), coarse)
+
+
+def _phase_differences(first: NDArray[Any], second: NDArray[Any], taper: NDArray[Any]) -> NDArray[Any]:
+    """Return the whitened cross-power spectrum of two tapered images."""
     spectra = [np.fft.rfft2((image - image.mean()) * taper) for image in (first, second)]
     cross_power = spectra[0] * spectra[1].conj()
-    phases = cross_power / (np.abs(cross_power) + 1e-12)
-    frequency = np.hypot(np.fft.fftfreq(height)[:, None], np.fft.rfftfreq(width))
-    return max(
-        _peak_height(np.fft.irfft2(phases * (frequency < limit), first.shape)) for limit in BAND_LIMITS
-    )
+    return np.asarray(cross_power / (np.abs(cross_power) + 1e-12))
 
 
 def _peak_height(correlation: NDArray[Any]) -> float:

@@ -15,7 +15,7 @@ import hashlib
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, tee
 from math import prod
 from typing import Any
 
@@ -25,7 +25,12 @@ from numpy.typing import NDArray
 from emdiffuse.config.reading import InMemoryMask, Reading
 from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.boxes import Box, central_box, round_up_to_multiple, shape_of
-from emdiffuse.imaging.segmentations import is_enlarged_image, is_segmentation, is_shot_noise
+from emdiffuse.imaging.segmentations import (
+    is_enlarged_image,
+    is_posterised_image,
+    is_segmentation,
+    is_shot_noise,
+)
 from emdiffuse.readers.arrays import ArraySource, snapshot
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import bounding_box, read_at_indices
@@ -145,11 +150,14 @@ def _looks_like_labels(source: Source) -> bool:
     with suppress(DataError):  # it is reported when those voxels are needed
         centre = source.plane(source.shape[0] // 2, *central_box(source.shape[1:], CENTRE_SIDE))
         is_blank = (centre == centre[0, 0]).all()
-        if not (is_blank or is_segmentation([centre])) or is_enlarged_image(centre):
+        if not (is_blank or is_segmentation([centre])):
             return False
         cells = random_cells(source.shape, (1, SAMPLE_SIDE, SAMPLE_SIDE), MAX_SAMPLED_PATCHES)
-        patches = chain([centre], (source.voxels[cell][0] for cell in cells))
-        return is_segmentation(patch for patch in patches if not is_shot_noise(patch))
+        patches, same_patches = tee(chain([centre], (source.voxels[cell][0] for cell in cells)))
+        if not is_segmentation(patch for patch in patches if not is_shot_noise(patch)):
+            return False
+        richest = max(same_patches, key=lambda patch: np.unique(patch).size)
+        return not (is_enlarged_image(richest) or is_posterised_image(richest))
     return False
 
 

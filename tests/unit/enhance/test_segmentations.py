@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 import tifffile
 from direct_project import ACQUIRED
+from scipy.ndimage import gaussian_filter
 from simulated import tissue
 
 import emdiffuse
@@ -19,13 +20,19 @@ from emdiffuse.runtime.errors import DataError
 
 RANDOM = np.random.default_rng(0)
 OBJECTS = RANDOM.integers(0, 255, (3, 10, 10), np.uint8).repeat(16, 1).repeat(16, 2)
+SMOOTH = gaussian_filter(np.random.default_rng(1).normal(size=OBJECTS.shape), (0, 6, 6))
 SEGMENTATIONS = {
+    "nested classes": np.uint8(np.digitize(SMOOTH / SMOOTH.std(), (-1, 0, 1))),
     "objects": OBJECTS,
     "a mask": np.uint8(OBJECTS > 128),
     "one object in a corner": np.pad(OBJECTS[:1, :12, :12], [(0, 2), (0, 148), (0, 148)]),
 }
 IMAGES = {
     "repeated pixels": tissue((3, 40, 40)).repeat(4, 1).repeat(4, 2),
+    "repeated pixels around a blank centre": np.pad(
+        tissue((3, 40, 40))[:, :20].repeat(4, 1).repeat(4, 2), [(0, 0), (0, 400), (0, 0)]
+    ),
+    "eight grey levels": np.uint8(36 * np.rint(7 * (SMOOTH - SMOOTH.min()) / np.ptp(SMOOTH))),
     "a few counts": np.uint8(RANDOM.poisson(OBJECTS / 500)),
     "single counts": np.uint8(RANDOM.random(OBJECTS.shape) < OBJECTS / 5000),
 }
@@ -67,4 +74,4 @@ def test_segmentation_is_refused_unless_it_is_called_an_image(name, entrance):
 @pytest.mark.parametrize("name", IMAGES)
 def test_image_with_few_values_or_flat_regions_is_accepted(name):
     tifffile.imwrite("a.tif", IMAGES[name], photometric="minisblack")
-    assert in_a_project().shape == OBJECTS.shape
+    assert in_a_project().shape == IMAGES[name].shape

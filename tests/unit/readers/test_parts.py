@@ -1,6 +1,7 @@
 """Files of several slices each are joined if their names or their tissue show that they are one stack."""
 
 from contextlib import nullcontext
+from itertools import pairwise
 from pathlib import Path
 
 import numpy as np
@@ -104,6 +105,14 @@ def test_coarse_structure_is_found_in_noise_that_hides_all_detail():
     assert (
         continuity.similarity(first, second) > continuity.MIN_SIMILARITY > continuity.similarity(first, other)
     )
+
+
+def test_fields_with_similar_organelles_are_not_taken_for_slices():
+    random = np.random.default_rng(0)
+    granules = gaussian_filter(np.float64(random.random((13, 256, 256)) < 40 / 256**2), (0, 4, 4))
+    fields = granules / granules.std() + random.normal(0, 2, granules.shape)
+    matches = [continuity.similarity(*pair) > continuity.MIN_SIMILARITY for pair in pairwise(fields)]
+    assert np.mean(matches) < 0.2
 
 
 @pytest.mark.parametrize(
