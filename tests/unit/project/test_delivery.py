@@ -123,3 +123,20 @@ def test_cleaning_keeps_what_users_have_added_or_could_not_make_again():
     direct_project.file_of(4).unlink()
     stores = StoreCleaner(without_the_specimen(), Path()).stores()
     assert all(store.kept for store in stores) and "kB are no longer in" in format_cleaning_plan(stores)
+
+
+def test_cleaning_tells_a_new_scan_under_an_old_name_from_a_file_that_was_only_touched():
+    deliver(in_group("meier"))
+    direct_project.save(4)
+    assert not any(store.kept for store in StoreCleaner(without_the_specimen(), Path()).stores())
+    tifffile.imwrite(direct_project.file_of(4), direct_project.scan(20))
+    assert all(store.kept for store in StoreCleaner(without_the_specimen(), Path()).stores())
+
+
+def test_cleaning_keeps_the_export_of_an_earlier_scan():
+    earlier = shutil.copy(deliver(in_group("meier")).path, EXPORTED / "meier/a-m-earlier-1.tif")
+    tifffile.imwrite(direct_project.file_of(4), direct_project.scan(20))
+    direct_project.run()
+    deliver(in_group("meier"))
+    kept = [store.path for store in StoreCleaner(without_the_specimen(), Path()).stores() if store.kept]
+    assert kept == [WITHDRAWN / earlier.name]

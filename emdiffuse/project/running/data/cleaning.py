@@ -32,6 +32,7 @@ from emdiffuse.project.running.data.unlisted import (
     exports_of,
     forget_dataset,
     raw_data_loss,
+    shows_other_data,
     unlisted_results,
 )
 from emdiffuse.runtime.errors import OutputError, StoreError
@@ -97,14 +98,16 @@ class StoreCleaner:
         restored = unlisted_results(self.config, self.results)
         seen = set()
         for store in (*restored, *(path for path in stores if not path.name.startswith(TRASH_PREFIX))):
-            loss = raw_data_loss(store)
+            loss = raw_data_loss(store, self.results)
             for path in (store, *(exports_of(store, self.config) if store in restored else ())):
                 if path.resolve() in self._named_inputs:
                     reason = "the configuration names it as raw data or as a mask"
+                elif loss:
+                    reason = f"{loss}, so it could not be made again"
                 else:
-                    reason = (
-                        f"{loss}, so it could not be made again" if loss else _irreplaceable_content(path)
-                    )
+                    reason = _irreplaceable_content(path)
+                if not reason and path != store and shows_other_data(path, store):
+                    reason = "it may be all that is left of earlier raw files"
                 if path not in seen:
                     seen.add(path)
                     yield IntermediateStore(path, reason, is_listed=False)

@@ -15,7 +15,7 @@ to a job, unless the files were merely copied together with the folder of their 
 import os
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cache, cached_property
 from math import prod
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -482,7 +482,7 @@ class RawFiles:
         """Return how the files differ from those that a store was made from, or None if they do not."""
         record = metadata_file(store)
         recorded = recorded_sources(record)
-        receipt = self._read_receipt(recorded)
+        receipt = _read_receipt(self.receipt, recorded)
         for key, value in receipt.get("request", {}).items():
             if value != self.request[key]:
                 return f"{key} changed"
@@ -525,9 +525,8 @@ class RawFiles:
             for source in recorded
             if source.path in self.entries and source.path not in lost
         }
-        touched = self._touched_files(
-            remaining, _receipt_entries(self._read_receipt(recorded)), record.stat().st_mtime_ns
-        )
+        seen = _receipt_entries(_read_receipt(self.receipt, recorded))
+        touched = self._touched_files(remaining, seen, record.stat().st_mtime_ns)
         sizes = {path: entry.size for path, entry in touched.items() if path in remaining}
         unread = list(sizes)[1:] if sum(sizes.values()) > MAX_HASHED_BYTES else []
         resized = {path for path, size in sizes.items() if remaining[path].bytes not in (None, size)}
@@ -545,11 +544,6 @@ class RawFiles:
                 "entries": self.entries,
             }
             write_json(self.receipt, receipt)
-
-    def _read_receipt(self, sources: list[SourceFile]) -> dict[str, Any]:
-        """Return the receipt, unless it is for other content than that of these sources."""
-        receipt = json_or_empty(self.receipt)
-        return receipt if receipt.get("content") == _content_digest(sources) else {}
 
     def _touched_files(
         self, sources: dict[str, SourceFile], seen: dict[str, DirectoryEntry], written: int
@@ -585,6 +579,35 @@ class RawFiles:
         if same_listing or (companions and not self.receipt.exists()):
             return {source.path: source for source in sources}
         return None
+
+
+def first_changed_source(sources: list[SourceFile], receipt: Path) -> Path | None:
+    """Return a recorded raw file that is gone or has other content, reading all that were touched."""
+    seen = _receipt_entries(_read_receipt(receipt, sources))
+    for source in sources:
+        path = Path(source.path)
+        if parse_source(source.path).remote:
+            continue
+        if not path.exists():
+            return path
+        entry = DirectoryEntry.of(path)
+        if source.bytes not in (None, entry.size):
+            return path
+        if entry != seen.get(source.path) and _checksum(path, entry) != source.sha256:
+            return path
+    return None
+
+
+@cache
+def _checksum(path: Path, _state: DirectoryEntry) -> str:
+    """Return the checksum of a file, which is read only once for each of its states."""
+    return sha256_of(path)
+
+
+def _read_receipt(file: Path, sources: list[SourceFile]) -> dict[str, Any]:
+    """Return a receipt, unless it is for other content than that of these sources."""
+    receipt = json_or_empty(file)
+    return receipt if receipt.get("content") == _content_digest(sources) else {}
 
 
 def _receipt_entries(receipt: dict[str, Any]) -> dict[str, DirectoryEntry]:

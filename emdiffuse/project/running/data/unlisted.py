@@ -5,13 +5,15 @@ from glob import escape
 from pathlib import Path
 
 from emdiffuse.config import Config, layout
-from emdiffuse.config.sources import parse_source
 from emdiffuse.project.export_stamps import exported_result
 from emdiffuse.project.jobs.receipts import receipt_file
+from emdiffuse.project.running.data.raw_inputs import first_changed_source
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.stores.provenance import recorded_sources
 from emdiffuse.writers.export_record import read_export
+from emdiffuse.writers.stamps import is_made_from_content
 
 
 def unlisted_results(config: Config, results: Path) -> list[Path]:
@@ -34,17 +36,20 @@ def exports_of(store: Path, config: Config) -> list[Path]:
     return sorted(file for file in files if file.exists())
 
 
-def raw_data_loss(store: Path) -> str | None:
+def raw_data_loss(store: Path, results: Path) -> str | None:
     """Return why the raw data of a store may be gone, which only its own metadata can still tell."""
-    sources = []
+    dataset = store.relative_to(results).parts[1].removesuffix(".ome.zarr")
     with suppress(EmdiffuseError, OSError):
-        sources = recorded_sources(store)
-    for source in sources:
-        file = Path(source.path)
-        is_changed = file.is_file() and source.bytes not in (None, file.stat().st_size)
-        if not parse_source(source.path).remote and (is_changed or not file.exists()):
-            return f"its raw file {file} is gone or changed"
-    return None if sources else "its raw data are unknown"
+        if sources := recorded_sources(store):
+            file = first_changed_source(sources, layout.raw_receipt(results, dataset))
+            return f"its raw file {file} is gone or changed" if file else None
+    return "its raw data are unknown"
+
+
+def shows_other_data(export: Path, store: Path) -> bool:
+    """Return whether an export may come from other raw files than a result, such as an earlier scan."""
+    checksums = [source.sha256 for source in recorded_sources(store)]
+    return not is_made_from_content(Manifest(export).history, checksums)
 
 
 def forget_dataset(results: Path, dataset: str) -> None:
