@@ -159,7 +159,7 @@ class RestorationProcedure:
             if self.facts.real_slices or shows_denoised:
                 steps.append("denoised")
             method = "a neural network" if self._has_network else "interpolation"
-            slices = f"{count} measured slices"
+            slices = f"{count - len(self.grid.missing)} measured slices"
             sentence = f"The gaps between the {slices} were filled by {method}"
             if steps:
                 sentence = f"The {slices} were {join_with_and(steps)}, and {method} filled the gaps"

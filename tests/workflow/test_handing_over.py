@@ -144,3 +144,17 @@ def test_new_group_and_notes_only_move_the_files_and_renew_the_pages(project, tm
     assert not (exported / "meier").exists() and (exported / "schulz/liver.tif").stat().st_mtime_ns == written
     assert all("mutant" in page.read_text(encoding="utf-8") for page in exported.glob("schulz/*.html"))
     assert len(files_of(exported / "schulz")) == 5 and not project.pending()
+
+
+def test_pages_follow_the_sheet_although_a_new_specimen_fails(project, tmp_path):
+    project = Project.existing(
+        shutil.copytree(project.folder, tmp_path / "run"), project.config, project.commands
+    )
+    (project.folder / "torn.tif").write_bytes((project.folder / "liver.tif").read_bytes()[:3000])
+    datasets = project.config["datasets"]
+    datasets["liver"] |= {"group": f"{MARKER}_lab"}
+    datasets["torn"] = datasets["liver"] | {"source": "torn.tif"}
+    done = project.run("--retries", "0", check=False)
+    index = project.folder / f"results/exported/{MARKER}_lab/index.html"
+    assert done.returncode and 'href="liver.html"' in index.read_text(encoding="utf-8")
+    assert f"{MARKER}_lab (incomplete)" in done.stdout + done.stderr

@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 import warnings
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -26,10 +26,11 @@ from snakemake.logging import logger
 from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.acquisition.pairs.held_out import require_held_out
-from emdiffuse.config import layout
+from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.restorations import shown_name
 from emdiffuse.project.delivery import arrange_exports
 from emdiffuse.project.export_names import pretrained_labels
+from emdiffuse.project.jobs.findings import lost_page
 from emdiffuse.project.jobs.orders import BLOCKED, FAILED, outcome, read_batch, read_order, stop_batch
 from emdiffuse.project.notices import startup_notices
 from emdiffuse.project.running.agenda import Agenda
@@ -568,7 +569,9 @@ class MainProcessListener(EventListener):
             for job in self._submitted
         )
         has_news |= bool(undecided(failed))  # a specimen has refused its model
-        if "inputs" in json_or_empty(layout.report(results).with_suffix(".json")) and not has_news:
+        earlier = json_or_empty(layout.report(results).with_suffix(".json"))
+        has_news |= _are_pages_outdated(config, finished, results, earlier)
+        if "inputs" in earlier and not has_news:
             return False  # the earlier report is complete, and is current again if the change is undone
         failures = [
             {"name": shown_name(job.name), "stage": job.rule, "reason": job.reason, "log": job.log}
@@ -580,9 +583,23 @@ class MainProcessListener(EventListener):
         command += ["--settings", as_argument(settings), "--failures", as_argument(json.dumps(failures))]
         command += ["--left-out", as_argument(json.dumps(self.run.raw.left_out))]
         subprocess.run([str(argument) for argument in command], check=True)
+        self._arrange_exports()  # edited pages and tables were set aside
         total = plural(len(config.restorations), "restoration")
         print(f"{report} shows the {len(finished)} of {total} that finished.", file=sys.stderr)
         return True
+
+
+def _are_pages_outdated(
+    config: Config, finished: tuple[Restoration, ...], results: Path, report: Mapping[str, Any]
+) -> bool:
+    """Return whether to renew the pages despite a failure, as groups or notes may have changed.
+
+    Unless a page is lost, they are left alone if the earlier `report` shows a result whose change has failed.
+    """
+    shown = {(entry["dataset"], entry.get("label")) for entry in report.get("results", ())}
+    failed = {(item.dataset, item.label) for item in config.restorations if item not in finished}
+    is_lost = lost_page(config.but(restorations=finished), results)
+    return bool(config.export and (is_lost or shown.isdisjoint(failed)))
 
 
 def _escape_message(record: logging.LogRecord) -> bool:

@@ -102,6 +102,17 @@ def test_corrections_do_not_reach_them_and_excluded_slices_are_black(empty_proje
     np.testing.assert_array_equal(read(delivered(**keys).measured)[0], raw)
 
 
+def test_marked_damage_is_delivered_as_it_was_measured(empty_project):
+    mask = np.zeros((len(SLICES), 32, 32), np.uint8)
+    mask[2, 10:20, 10:20] = 255
+    tifffile.imwrite("damage.tif", mask)
+    direct_project.run(damage_mask="damage.tif")
+    measured = delivered(damage_mask="damage.tif").measured
+    np.testing.assert_array_equal(read(measured)[0], [scan(z) for z in SLICES])
+    file_of(SLICES[-1]).unlink()
+    assert direct_project.raw(damage_mask="damage.tif").difference()
+
+
 def test_without_raw_data_an_earlier_file_stays_but_no_corrected_copy_is_called_measured(
     empty_project, caplog
 ):

@@ -473,6 +473,7 @@ class RawFiles:
     def __init__(self, dataset: Dataset, paths: Sequence[Path], receipt: Path) -> None:
         self.paths = paths
         self.receipt = receipt
+        self._mask = parse_source(dataset.damage_mask).path if dataset.damage_mask else None
         self.entries = {str(path): DirectoryEntry.of(path) for path in paths}
         size = list(dataset.voxel_size.nanometers) if dataset.voxel_size else None
         # The receipt also holds these two settings, since the provenance does not always show them.
@@ -576,9 +577,14 @@ class RawFiles:
             return {path: by_name[name] for name, path in present.items()}
         # A single listed file, such as a header, may have been recorded together with its data files.
         companions = len(self.paths) == 1 and self.paths[0] in recorded
-        if same_listing or (companions and not self.receipt.exists()):
+        differs_by_mask = {path for path in recorded if not self._is_mask(path)} == set(self.paths)
+        if same_listing or differs_by_mask or (companions and not self.receipt.exists()):
             return {source.path: source for source in sources}
         return None
+
+    def _is_mask(self, path: Path) -> bool:
+        """Return whether a recorded file belongs to the damage mask, which may be a folder or a pattern."""
+        return self._mask is not None and (path.is_relative_to(self._mask) or path.full_match(self._mask))
 
 
 def first_changed_source(sources: list[SourceFile], receipt: Path) -> Path | None:

@@ -90,7 +90,9 @@ def print_results(
         lines.append("To test every result on its own data, add `check: true` to the configuration.")
     exported = [item for item in config.restorations if ("export_result", item.key) in finished]
     if exports := {_handed_over(config, results, item) for item in exported}:
-        lines.append(f"Exported: {abbreviated_list(sorted(exports), 3)}")
+        lacking = {_handed_over(config, results, item) for item in set(config.restorations) - set(exported)}
+        names = [f"{path} (incomplete)" if path in lacking else str(path) for path in sorted(exports)]
+        lines.append(f"Exported: {abbreviated_list(names, 3)}")
     if has_report:
         lines.append(f"The report, to open in a browser: {layout.report(results)}")
     if stores:
