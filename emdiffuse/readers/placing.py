@@ -76,8 +76,8 @@ def locate_layer(
     * tissue: whether it is a tissue mask, which may have any resolution without stating it.
     * remedy: the advice in the error message.
     """
-    original_grid = _original_placement(layer).raw
-    _require_same_directions(original_grid, _original_placement(volume).raw, name)
+    original_grid = original_placement(layer).raw
+    _require_same_directions(original_grid, original_placement(volume).raw, name)
     # The layer may derive from one of the volume's grids.
     layer_stage = GridStage(original_grid, original_grid, layer.all_steps)
     if mapping := _match_by_shape(layer_stage, volume):
@@ -137,8 +137,9 @@ def _require_same_directions(layer: VoxelGrid, volume: VoxelGrid, name: str) -> 
         )
 
 
-def _original_placement(placement: Placement) -> Placement:
-    return _original_placement(placement.earlier) if placement.earlier else placement
+def original_placement(placement: Placement) -> Placement:
+    """Return the placement that begins with the earliest file."""
+    return original_placement(placement.earlier) if placement.earlier else placement
 
 
 def _grid_stages(placement: Placement, later_steps: tuple[GridStep, ...] = ()) -> Iterator[GridStage]:

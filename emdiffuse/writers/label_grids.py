@@ -15,7 +15,7 @@ from pathlib import Path
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import format_shape
 from emdiffuse.readers.mirroring import require_recorded_directions
-from emdiffuse.readers.placing import locate_layer
+from emdiffuse.readers.placing import locate_layer, original_placement
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import VOXEL_SIZE_TOLERANCE, CoordinateMap, Placement, VoxelGrid
@@ -45,6 +45,11 @@ def mapping_to_labels(
                 f"{labels.name}: these labels lie on other slices than {volume.name}, and nothing records "
                 "whether an alignment has moved those; name the volume that they were drawn on with "
                 "`--drawn-on`"
+            )
+        if _fits_both_sides_of_alignment(volume, labels):
+            raise DataError(
+                f"{labels.name}: these labels fit both the aligned stack from which {volume.name} was made "
+                "and its raw slices; name the one that they were drawn on with `--drawn-on`"
             )
         _refuse_labels_of_aligned_twin(volume, labels)
         return mapping
@@ -76,6 +81,8 @@ def _locate(
         return _locate_without_records(volume, labels, measured_size, remedy)
     if measured_size and not labels.placement.earlier:
         layer = layer.with_voxel_size(measured_size)
+    if _fits_both_sides_of_alignment(volume, labels):  # the aligned file has a record, so this is the raw one
+        target = Placement(raw=original_placement(target).raw, steps=target.all_steps)
 
     # Labels were drawn on the volume itself if they have its shape or its slices, but not the earlier ones.
     *earlier_grids, own_grid = target.grids
@@ -123,6 +130,15 @@ def _have_same_slices(first: VoxelGrid, second: VoxelGrid) -> bool:
         return True
     ratio = spacing / other_spacing
     return any(isclose(ratio, same, rel_tol=VOXEL_SIZE_TOLERANCE) for same in (1, pixel / other_pixel))
+
+
+def _fits_both_sides_of_alignment(volume: Source, labels: Source) -> bool:
+    """Return whether a volume was made from an aligned file, and plain labels also fit its raw slices."""
+    target = volume.placement.for_copy()
+    if labels.placement.earlier or target.earlier is None:
+        return False
+    is_aligned = any(step.alignment for step in target.earlier.all_steps)
+    return is_aligned and labels.shape == target.raw.shape == original_placement(target).raw.shape
 
 
 def _refuse_labels_of_aligned_twin(volume: Source, labels: Source) -> None:

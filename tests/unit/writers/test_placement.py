@@ -229,3 +229,21 @@ def test_labels_that_also_fit_an_aligned_result_need_to_be_told_their_volume(tmp
         export_volume(labels, tmp_path / "out.tif", like=raw)
     export_volume(labels, tmp_path / "out.tif", like=raw, drawn_on=raw)
     np.testing.assert_array_equal(values_of(tmp_path / "out.tif"), LABELS)
+
+
+@pytest.mark.slow
+def test_labels_reach_the_restoration_of_an_aligned_file_from_both_its_sides(tmp_path):
+    raw, labels = saved(tmp_path / "raw.tif", IMAGE, (20, 10, 10)), saved(tmp_path / "labels.tif", LABELS)
+    aligned, result, out = (tmp_path / f"{name}.tif" for name in ("aligned", "result", "out"))
+    with mock.patch.object(align_stack, "estimate_alignment", random_alignment):
+        align_stack.align_stack(str(raw), aligned)
+    emdiffuse.restore(aligned, "linear", align=False).save(result)
+    export_volume(labels, tmp_path / "moved.tif", like=aligned)
+    moved = values_of(tmp_path / "moved.tif")
+
+    with pytest.raises(DataError, match="--drawn-on"):
+        export_volume(labels, out, like=result)
+    for source, volume in ((labels, raw), (saved(tmp_path / "drawn.tif", moved), aligned)):
+        export_volume(source, out, like=result, drawn_on=volume)
+        np.testing.assert_array_equal(values_of(out)[::2], moved)
+        out.unlink()
