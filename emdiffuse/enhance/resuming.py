@@ -41,6 +41,7 @@ class ResolvedSettings(Record):
 def _non_default_settings(settings: Enhancement) -> dict[str, JsonValue]:
     """Return the settings that differ from their defaults; settings added later are covered too."""
     settings = replace(settings, denoiser=settings.named_denoiser, align=settings.align or None)
+    settings = replace(settings, reading=settings.reading.but(labels=None))  # it changes no voxel
     default = Enhancement(None)
     request = dict[str, JsonValue]()
     for key in (field.name for field in fields(settings) if field.name not in UNRECORDED_FIELDS):

@@ -66,7 +66,7 @@ class ConversionSettings:
         """Return the settings that are recorded and hashed."""
         return {
             "within": self.within,
-            "reading": self.reading.model_dump(mode="json"),
+            "reading": self.reading.model_dump(mode="json", exclude={"labels"}),  # it changes no voxel
             "voxel_size": list(self.voxel_size or ()),
             "thickness": self.thickness,
             "kind": "images" if self.images else "volume",

@@ -25,9 +25,9 @@ PATH_KEYS = ("source", "pairs.folder", "tissue_mask", "alignment.weights", "alig
 
 KEYS_WITHOUT_EFFECT = (
     *("training.accumulate", "training.feed", "training.precision", "training.checkpoint_minutes"),
-    "network.checkpointing",
+    *("network.checkpointing", "labels"),
 )
-"""Keys that change only the rounding, the memory or the speed of a training."""
+"""Keys that only admit data, or change only the rounding, the memory or the speed of a training."""
 
 
 class JobKeys(TypedDict):

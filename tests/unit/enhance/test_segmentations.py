@@ -10,11 +10,17 @@ from scipy.ndimage import gaussian_filter
 from simulated import tissue
 
 import emdiffuse
+from emdiffuse.acquisition.conversion.provenance import ConversionSettings
 from emdiffuse.acquisition.discovery import InputDataset
-from emdiffuse.config import Dataset
+from emdiffuse.config import Config, Dataset
 from emdiffuse.config.reading import Reading
+from emdiffuse.config.shipped import model_ref
+from emdiffuse.enhance.resuming import ResolvedSettings
+from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.project.completion import complete_config
 from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.survey import describe_dataset
+from emdiffuse.project.jobs.keys import Keys
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.runtime.errors import DataError
 
@@ -75,3 +81,15 @@ def test_segmentation_is_refused_unless_it_is_called_an_image(name, entrance):
 def test_image_with_few_values_or_flat_regions_is_accepted(name):
     tifffile.imwrite("a.tif", IMAGES[name], photometric="minisblack")
     assert in_a_project().shape == IMAGES[name].shape
+
+
+def test_calling_data_an_image_makes_no_finished_work_again():
+    """The key may be added for a whole sheet, or to a running watch, because of a single file."""
+
+    def records(**keys):
+        dataset = Dataset(source="a.tif", voxel_size=(20, 10, 10), **keys)
+        project = complete_config(Config(datasets={"a": dataset}))
+        watched = ResolvedSettings.of(Enhancement(model_ref("linear"), reading=dataset.reading))
+        return Keys(project).of_conversion("a"), ConversionSettings.of(dataset).settings(), watched
+
+    assert records(labels=False) == records()
