@@ -182,8 +182,11 @@ def _cell_powers(scan: Tensor, restored: Tensor) -> CellPowers:
 
 
 def _noise_level(power: Tensor, typical: TypicalCell) -> Tensor:
-    """Return how much more than the typical cell each may lose, as in a noisier tile of a mosaic."""
-    level = (pool_powers(power) / typical.power)[-1].clamp(min=1)
+    """Return how much more than the typical cell each may lose, as in a noisier tile of a mosaic.
+
+    The two finest bands must agree, because an alignment weakens the finest unevenly.
+    """
+    level = (pool_powers(power) / typical.power)[-2:].amin(0).clamp(min=1)
     return level * level.clamp(*NOISIER_LEVELS) / NOISIER_LEVELS[0]
 
 
