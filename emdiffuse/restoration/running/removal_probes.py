@@ -124,7 +124,9 @@ class RemovalProbes:
         if self.is_one_tile:
             return [[tuple(slice(0, round_up_to_multiple(length, TILE_MULTIPLE)) for length in self.shape)]]
         count = PROBES_PER_SIDE if self.scale == 1 else PROBES_PER_SIDE - 1
-        rows, columns = (self._divide(side, count) for side in block)
+        # A narrow block has room for fewer probes across, and gets more along its length.
+        across = [len(self._divide(side, count)) for side in reversed(block)]
+        rows, columns = (self._divide(side, count**2 // n) for side, n in zip(block, across, strict=True))
         return [[self._probe_in(z, (y, x)) for x in columns] for y in rows]
 
     def _probe_in(self, z: int, part: Box) -> Box:

@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 import torch
+from scipy.ndimage import gaussian_filter
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.inference import RestorationModel
@@ -49,3 +50,18 @@ def test_probes_find_a_small_specimen_on_a_blank_ground(start):
     sigmas[start : start + 144] = 0.1
     typical = probes_of(sigmas).around([0], np.s_[0:32, start : start + 128], NetworkView())
     assert typical.loss.mean() == pytest.approx(0.1**2, rel=0.3)
+
+
+@pytest.mark.parametrize("is_upright", [False, True])
+def test_one_plain_patch_does_not_set_the_bound_of_a_narrow_strip(is_upright):
+    white, coarse = np.random.default_rng(0).normal(0, 0.1, (2, 32, 1536))
+    coarse = gaussian_filter(coarse, 0.8)
+    model = RestorationModel.load(model_folder("emdiffuse-n"))
+
+    def loss(strip):
+        strip = np.float32(strip.T if is_upright else strip)
+        probes = RemovalProbes(model, strip.shape, lambda z, box: strip[box])
+        return probes.around([0], np.s_[0:32, 0:32], NetworkView()).loss[0].mean()
+
+    is_plain = abs(np.arange(1536) - 768) < 64
+    assert loss(white + np.where(is_plain, 1.5, 3) * coarse) > 0.8 * loss(white + 3 * coarse)
