@@ -136,6 +136,14 @@ def test_noise_is_not_put_back(kind):
     assert np.mean(returned(tissue + noise, tissue) ** 2) <= 0.005 * np.mean(noise**2)
 
 
+@pytest.mark.parametrize("start", [64, 80, 128])
+def test_noise_is_not_put_back_whatever_part_of_a_slice_is_noisier(start):
+    random = np.random.default_rng(0)
+    tissue = TISSUE + 0.5 * grain(random, TISSUE.shape, 0)  # its texture hides some of the difference
+    noise = grain(random, TISSUE.shape, 0.6) * np.where(np.arange(192) < start, 1, 2)
+    assert np.mean(returned(tissue + noise, tissue) ** 2) <= 0.005 * np.mean(noise**2)
+
+
 @pytest.mark.parametrize("kind", ["white", "correlated", "two dwell times", "beside padding", "none"])
 @pytest.mark.parametrize("scale", [2, 3])
 def test_little_noise_is_put_back_into_an_enlargement(kind, scale):

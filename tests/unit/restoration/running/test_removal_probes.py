@@ -54,8 +54,9 @@ def test_probes_find_a_small_specimen_on_a_blank_ground(start):
 
 @pytest.mark.parametrize("is_upright", [False, True])
 def test_one_plain_patch_does_not_set_the_bound_of_a_narrow_strip(is_upright):
-    white, coarse = np.random.default_rng(0).normal(0, 0.1, (2, 32, 1536))
-    coarse = gaussian_filter(coarse, 0.8)
+    white, coarse, field = np.random.default_rng(0).normal(0, 0.1, (3, 32, 1536))
+    scan = 0.6 * np.tanh(400 * gaussian_filter(field, 4)) + white
+    granules = gaussian_filter(coarse, 0.8)
     model = RestorationModel.load(model_folder("emdiffuse-n"))
 
     def loss(strip):
@@ -64,4 +65,4 @@ def test_one_plain_patch_does_not_set_the_bound_of_a_narrow_strip(is_upright):
         return probes.around([0], np.s_[0:32, 0:32], NetworkView()).loss[0].mean()
 
     is_plain = abs(np.arange(1536) - 768) < 64
-    assert loss(white + np.where(is_plain, 1.5, 3) * coarse) > 0.8 * loss(white + 3 * coarse)
+    assert loss(scan + np.where(is_plain, 2, 8) * granules) > 0.5 * loss(scan + 8 * granules)
