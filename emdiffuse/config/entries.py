@@ -60,7 +60,7 @@ class Entries(Section):
     check: bool | None = added_field(
         None,
         description="Run `check` for each restoration that has no ground truth, and report its verdict. By "
-        "default, only stacks with gaps are checked, on left-out slices.",
+        "default, only stacks with gaps or with an `instrument` are checked.",
     )
     export: layout.ExportFormat | None = added_field(
         None,
@@ -278,7 +278,9 @@ class Entries(Section):
         """Return whether a restoration is checked on its own data, for lack of ground truth."""
         if self.check is False or self.truth(item):
             return False
-        return self.check or (self.task_of(item).volumetric and self.models[item.model].weights != "linear")
+        dataset = self.datasets[item.dataset]
+        is_volume = self.task_of(item).volumetric or bool(dataset.instrument and not dataset.images)
+        return self.check or (is_volume and self.models[item.model].weights != "linear")
 
     def voxel_size(self, dataset: str) -> tuple[float, float, float] | None:
         """Return the voxel size (z, y, x) of a dataset in nanometers, or None if it depends on its source.

@@ -175,7 +175,7 @@ def test_result_that_python_saves_names_no_folder(name, folders):
 
 
 @pytest.mark.slow
-def test_exports_and_page_of_a_project_name_no_folder(folders):
+def test_folder_of_a_group_names_no_folder(folders):
     project = folders["out"]
     results = project / layout.RESULTS
     dataset = {"source": str(folders["raw"] / "stack.tif"), "voxel_size": [20, 10, 10], "without": "0"}
@@ -196,10 +196,15 @@ def test_exports_and_page_of_a_project_name_no_folder(folders):
 
     restored = layout.restored_store(results, "a", "m")
     for format in layout.EXPORT_EXTENSIONS:
-        out = layout.exported_path(results, format, format)
-        run("export-result", restored, out, "--format", format, "--done", project / "done")
+        out = layout.exported_path(results, "a-m", format, "meier")
+        done = layout.export_marker(results, "a", "m") if format == "tiff" else project / f"{format}.done"
+        options = ("--format", format, "--done", done, "--settings", json.dumps(dataset))
+        run("export-result", restored, out, *options)
+        assert layout.exported_path(results, layout.measured_name("a"), format, "meier").exists()
     models = {"m": {"task": "vemdiffuse-i", "weights": "linear"}}
-    config = {"datasets": {"a": dataset}, "models": models, "restorations": [restoration], "export": "tiff"}
+    datasets = {"a": dataset | {"group": "meier"}}
+    config = {"datasets": datasets, "models": models, "restorations": [restoration], "export": "tiff"}
     run("report", results, project / "experiments", results / "report.html", "--settings", json.dumps(config))
-    assert "Warning" in next(out.parent.glob("a*.html")).read_text(encoding="utf-8")
+    for page in ("index.html", "a-m.html"):
+        assert "Warning" in (out.parent / page).read_text(encoding="utf-8")
     assert not leaks(out.parent)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from emdiffuse.config import Dataset, validate
+from emdiffuse.config import Config, Dataset, validate
 from emdiffuse.project.completion import Project, complete_config, stated_survey
 from emdiffuse.project.notices import startup_notices
 from emdiffuse.runtime.errors import ConfigError
@@ -277,3 +277,10 @@ def test_denoiser_of_single_scans_gives_way_unless_its_training_has_begun(tmp_pa
     config = complete_config(validate(values, require_raw=False), folder=tmp_path)
     assert ("mine" in config.models) == has_begun
     assert [item.file_name for item in config.restorations] == ["a-mine"] * has_begun + ["a-emdiffuse-n"]
+
+
+@pytest.mark.parametrize("keys", [{}, {"voxel_size": [5, 5, 5]}])
+def test_isotropic_volume_is_checked_wherever_its_voxel_size_is_stated(keys):
+    dataset = {"source": "cell.tif", "instrument": "fib-sem"} | keys
+    project = complete_config(Config(datasets={"cell": dataset}))
+    assert project.is_checked(project.restorations[0])

@@ -140,3 +140,12 @@ def test_cleaning_keeps_the_export_of_an_earlier_scan():
     deliver(in_group("meier"))
     kept = [store.path for store in StoreCleaner(without_the_specimen(), Path()).stores() if store.kept]
     assert kept == [WITHDRAWN / earlier.name]
+
+
+def test_cleaning_offers_the_exports_in_an_earlier_format():
+    deliver(in_group("meier"))
+    config = in_group("meier", "mrc")
+    deliver(config)
+    stores = StoreCleaner(config, Path()).stores()
+    offered = {store.path for store in stores if not (store.is_listed or store.kept)}
+    assert offered == {WITHDRAWN / "a-m.tif", WITHDRAWN / "measured-a.tif"}

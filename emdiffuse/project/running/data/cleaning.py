@@ -29,10 +29,10 @@ from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.data.remaking import StoreDependencies
 from emdiffuse.project.running.data.unlisted import (
-    exports_of,
     forget_dataset,
     raw_data_loss,
     shows_other_data,
+    unlisted_exports,
     unlisted_results,
 )
 from emdiffuse.runtime.errors import OutputError, StoreError
@@ -95,22 +95,25 @@ class StoreCleaner:
         """Yield the stores and the exports that belong to no entry of the configuration."""
         listed = dict(self._reasons_to_keep())
         stores = [path for path in self._existing_stores() if path not in listed]
-        restored = unlisted_results(self.config, self.results)
-        seen = set()
-        for store in (*restored, *(path for path in stores if not path.name.startswith(TRASH_PREFIX))):
-            loss = raw_data_loss(store, self.results)
-            for path in (store, *(exports_of(store, self.config) if store in restored else ())):
-                if path.resolve() in self._named_inputs:
-                    reason = "the configuration names it as raw data or as a mask"
-                elif loss:
-                    reason = f"{loss}, so it could not be made again"
-                else:
-                    reason = _irreplaceable_content(path)
-                if not reason and path != store and shows_other_data(path, store):
-                    reason = "it may be all that is left of earlier raw files"
-                if path not in seen:
-                    seen.add(path)
-                    yield IntermediateStore(path, reason, is_listed=False)
+        unlisted = unlisted_results(self.config, self.results)
+        origins = {}  # the store that records the raw files of each path
+        for store in sorted(self.results.glob(layout.restored_store(Path(), "*", "*").as_posix())):
+            own = [store] if store in unlisted else []
+            origins |= dict.fromkeys([*own, *unlisted_exports(store, self.config)], store)
+        origins |= {store: store for store in stores if not store.name.startswith(TRASH_PREFIX)}
+        losses = {store: raw_data_loss(store, self.results) for store in set(origins.values())}
+
+        for path, store in origins.items():
+            reason: str | None
+            if path.resolve() in self._named_inputs:
+                reason = "the configuration names it as raw data or as a mask"
+            elif loss := losses[store]:
+                reason = f"{loss}, so it could not be made again"
+            else:
+                reason = _irreplaceable_content(path)
+            if not reason and path != store and shows_other_data(path, store):
+                reason = "it may be all that is left of earlier raw files"
+            yield IntermediateStore(path, reason, is_listed=False)
 
     def delete(self, stores: Sequence[Path]) -> None:
         """Delete stores, after saving what later reports and runs need of them."""

@@ -5,7 +5,7 @@ from glob import escape
 from pathlib import Path
 
 from emdiffuse.config import Config, layout
-from emdiffuse.project.export_stamps import exported_result
+from emdiffuse.project.export_stamps import MEASURED_LABEL, exported_result
 from emdiffuse.project.jobs.receipts import receipt_file
 from emdiffuse.project.running.data.raw_inputs import first_changed_source
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -22,17 +22,19 @@ def unlisted_results(config: Config, results: Path) -> list[Path]:
     return sorted(set(results.glob(layout.restored_store(Path(), "*", "*").as_posix())) - listed)
 
 
-def exports_of(store: Path, config: Config) -> list[Path]:
-    """Return the exports of an unlisted result, with earlier copies, but none that a listed one shares."""
+def unlisted_exports(store: Path, config: Config) -> list[Path]:
+    """Return the exports of a result and of its measured slices that are no longer to be handed over."""
     results = store.parents[3]
-    dataset = store.parents[1].name
-    export = read_export(layout.export_marker(results, dataset, store.parent.name))
-    files = set(export.files if export else ())
-    if export and config.restorations_of(dataset):
-        files.discard(export.measured)
-    for file in layout.withdrawn_folder(results).glob("*"):
-        if dataset in file.name and exported_result(results, file) == store:
-            files.add(file)
+    dataset, label, _ = store.parts[-3:]
+    listed = [item.label for item in config.restorations_of(dataset)]
+    files = set()
+    if label not in listed and (export := read_export(layout.export_marker(results, dataset, label))):
+        files = set(export.files) - {export.measured if listed else None}
+
+    subjects = (store, layout.restored_store(results, dataset, MEASURED_LABEL))
+    for path in layout.withdrawn_folder(results).glob(f"*{escape(dataset)}*"):
+        candidates = [path] if Manifest(path).is_ours else path.glob("*")  # a folder of separate images
+        files |= {file for file in candidates if exported_result(results, file) in subjects}
     return sorted(file for file in files if file.exists())
 
 
