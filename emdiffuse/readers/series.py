@@ -310,7 +310,8 @@ def _require_same_format(candidate: Source, first: Source, canvas: bool) -> None
             f"{candidate.name}: {actual}, unlike {first.name} with {other}; all slices must have "
             "the same shape and type"
         )
-        raise UnequalSectionsError(f"{problem}, but {CANVAS_ADVICE}") if fits_canvas else DataError(problem)
+        advice = f"{CANVAS_ADVICE}, and separate images can have a dataset for each size"
+        raise UnequalSectionsError(f"{problem}, but {advice}") if fits_canvas else DataError(problem)
     if any(candidate.nominal_sides[1:] + first.nominal_sides[1:]):
         return
     sizes = (source.stated_size[1:] for source in (candidate, first))
