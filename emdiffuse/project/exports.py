@@ -105,7 +105,7 @@ class _Exporter:
         manifest = Manifest(out)
         if manifest.is_ours and slices.description in manifest.history and not manifest.missing():
             return (out,)
-        if image := slices.open():
+        if image := slices.read():
             self.write(image, out, MEASURED_LABEL)
             return (out,)
         logger.warning(

@@ -65,7 +65,7 @@ class MeasuredSlices:
     def _is_uneven(self) -> bool:
         return isinstance(self.grid, SliceGrid) and bool(self.grid.offsets)
 
-    def open(self) -> OutputImage | None:
+    def read(self) -> OutputImage | None:
         """Return them in the coordinates of the result; None if their values are no longer stored."""
         _, height, width = self.result.array.shape
         shape = (self.grid.slices, height // self.scale, width // self.scale)

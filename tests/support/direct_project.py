@@ -18,7 +18,7 @@ from emdiffuse.project.exports import export_result
 from emdiffuse.project.running.data.cleaning import StoreCleaner
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.stores.array import Array
 from emdiffuse.writers.export_record import Export, export_of, planned_export
@@ -78,10 +78,11 @@ def run(**keys) -> None:
     if not model.exists():
         shutil.copytree(model_folder("linear"), model)
     (item,) = config.restorations
-    if config.is_decided(item):
-        decision = layout.decision(RESULTS, "a", "m")
+    decision = layout.decision(RESULTS, "a", "m") if config.is_decided(item) else None
+    if decision:
         stages.decide(REGISTERED, Path(), decision, config.request_of(item).canonical())
-    plan = make_plan(REGISTERED, model, item, layout.plan(RESULTS, "a", "m"))
+    stages.plan(REGISTERED, model, layout.plan(RESULTS, "a", "m"), item.canonical(), decision=decision)
+    plan = read_plan(layout.plan(RESULTS, "a", "m"))
     restore(plan, 1, 1, "cpu")
     stitch(plan, 1, 1)
     pyramid(plan)

@@ -51,8 +51,9 @@ SETTINGS = {
         "n": {"task": "emdiffuse-n", "weights": "denoiser.pth"},
         "linear": {"task": "vemdiffuse-i", "weights": "linear"},
         "own": {
-            "task": "emdiffuse-n",
-            "datasets": ["noisy"],
+            "task": "vemdiffuse-i",
+            "datasets": ["iso"],
+            "factor": 2,
             "patches": {"size": 32},
             "training": {"init_from": None},
         },
@@ -211,7 +212,7 @@ def finish(name: str, config: Project) -> Plan:
 def _save_raw_files() -> None:
     tissue = simulated.tissue()
     tifffile.imwrite("a.tif", tissue[30:39:3, :32, :48], photometric="minisblack")
-    tifffile.imwrite("iso.tif", tissue[:7, :32, :96])
+    tifffile.imwrite("iso.tif", tissue[:16, :32, :96])
     save_mask("a", columns=40)
     save_mask("iso", columns=90)
     for kind, noise in (("noisy", 20), ("clean", 0)):
@@ -234,12 +235,12 @@ def _make_stores(config: Project) -> None:
     halves = (registered("pairs/input"), registered("pairs/truth"))
     stages.split_pairs(acquired["pairs"], *halves, config.alignment("pairs").canonical())
     settings = config.models["own"].canonical()
-    stages.patches([registered("noisy")], layout.patches(RESULTS, "own"), settings, ["noisy=iso-mask.tif"])
+    stages.patches([registered("iso")], layout.patches(RESULTS, "own"), settings, ["iso=iso-mask.tif"])
 
 
 def _make_models(config: Project, gap_filler: Path, denoiser: Path) -> None:
     shutil.copytree(gap_filler, "gap-filler")
-    sources = {"m": gap_filler, "n": denoiser, "own": denoiser, "linear": model_folder("linear")}
+    sources = {"m": gap_filler, "n": denoiser, "own": gap_filler, "linear": model_folder("linear")}
     for name, source in sources.items():
         back_up_model(shutil.copytree(source, model(name)))
     checkpoint = Path("denoiser.pth")

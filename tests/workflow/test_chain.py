@@ -108,6 +108,7 @@ def test_added_dataset_runs_only_its_own_jobs(project, specimen):
     stages = ("decide", "plan", "restore", "stitch", "pyramid", "check")
     added = {"acquire second", "register second"} | {f"{stage} second gap v1.2" for stage in stages}
     added.add("import_weights vemdiffuse")  # without a truth, the trained model must first beat this one
+    added.add("import_weights emdiffuse-n")  # noisy slices are denoised first
     assert project.pending() == added | {"report"}
 
 

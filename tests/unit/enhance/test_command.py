@@ -21,7 +21,7 @@ EVERY_OPTION = (
     "--axes zcyx --crop z=1:4,x=0:50 --raw 9,64,64,uint16,big,512 --step 2 --missing-chunks fill "
     "--nan mask --without 1,3-5 --no-auto-correct --odd-slices keep --damage-mask 'a mask.tif' "
     "--particles restore --positions 0,50.5,110 --data-bar 12 --square-pixels --texture 0.25 "
-    "--drift remove --uncertainty --voxel-size 0.0625,0.0033,0.0033um"
+    "--no-labels --drift remove --uncertainty --voxel-size 0.0625,0.0033,0.0033um"
 )
 
 

@@ -78,7 +78,7 @@ def test_version_never_runs_other_weights(fault, tmp_path, monkeypatch):
         shutil.copy(tmp_path / "emdiffuse-n/model.safetensors", tmp_path / "emdiffuse-r")
     message = r"emdiffuse-r.model\.safetensors.*install emdiffuse again"
     with pytest.raises(ModelError, match=message):
-        emdiffuse.restore(np.eye(32), "emdiffuse-r")
+        emdiffuse.restore(np.eye(32), "emdiffuse-r", labels=False)
     with pytest.raises(ModelError, match=message):
         import_model("emdiffuse-r", "emdiffuse-r", tmp_path / "best")
 

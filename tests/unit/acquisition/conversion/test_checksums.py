@@ -53,7 +53,7 @@ def test_known_and_archived_files_are_not_read(tmp_path):
 
 
 def test_source_without_files_is_identified_by_its_metadata():
-    source = SimpleNamespace(files=[], name="array", metadata=b"abc")
+    source = SimpleNamespace(files=[], name="array", metadata=b"abc", checksums={})
     assert source_checksums(source, "a") == (SourceFile(path="array", bytes=3, sha256=sha("abc")),)
 
 

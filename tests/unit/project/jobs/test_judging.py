@@ -116,7 +116,7 @@ def test_changed_files_concern_the_jobs_that_read_them(copied_project):
     expected = {
         "acquire/a": "a.tif changed",
         **dict.fromkeys(("import_weights/m", "import_weights/n"), "weights changed"),
-        "patches/own": "noisy.tissue_mask changed",
+        "patches/own": "iso.tissue_mask changed",
         "plan/thin/with-n": "tissue_mask changed",
     }
     assert causes() == expected

@@ -38,6 +38,7 @@ from emdiffuse.project.rules import AUXILIARY_RULES, RULES
 from emdiffuse.project.running import events
 from emdiffuse.project.running.folder import hold_lock, is_running
 from emdiffuse.project.running.status.jobs import JobRecord, ScheduledJob
+from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.journal import partial_store
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.status import BRIEF_VARIABLE, SNAPSHOT_VARIABLE, earlier_log
@@ -93,6 +94,7 @@ class Snakemake:
             executor_plugin=SimpleNamespace(name=executor, common_settings=SimpleNamespace(**flags)),
             workflow_settings=SimpleNamespace(exec_mode=mode),
             config_settings=ConfigSettings(),
+            execution_settings=SimpleNamespace(retries=0),
             dag_settings=DAGSettings(targets=targets, forcerun=forced),
             deployment_settings=DeploymentSettings(),
             output_settings=OutputSettings(quiet=quiet, dryrun=executor == "dryrun"),
@@ -259,7 +261,9 @@ def test_forcing_discards_a_result_unless_its_raw_data_are_lost(
     if is_raw_file_lost:
         file_of(3).unlink()
     Snakemake("acquire", "plan", "restore", forced=forced).start()
-    assert (RESTORED / "restored/0/c").exists() == is_result_kept
+    plan = read_plan(RESTORED.with_name("plan.json"))
+    assert (plan.finest_level / "c").exists() == is_result_kept
+    assert (RESTORED / "restored/0/c").exists(), "the earlier result stays until the new one is complete"
     assert bool(raw().refusal) == (is_raw_file_lost and is_result_kept)
 
 

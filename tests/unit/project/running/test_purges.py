@@ -15,6 +15,7 @@ from emdiffuse.project.jobs.findings import lost_export
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import DamagedChunkError, DataError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.array import Array
@@ -128,7 +129,8 @@ def test_result_is_not_cleared_for_an_input_that_is_not_whole(harm):
     before = snapshot(RESTORED)
     item = direct_project.configured().restorations[0].but(tiling=Tiling(tile=128))
     with pytest.raises(DamagedChunkError):
-        make_plan(REGISTERED, layout.model(Path(), "m"), item, layout.plan(layout.RESULTS, "a", "m"))
+        plan = make_plan(REGISTERED, layout.model(Path(), "m"), item, layout.plan(layout.RESULTS, "a", "m"))
+        restore(plan, 1, 1, "cpu")
     assert snapshot(RESTORED) == before
 
 

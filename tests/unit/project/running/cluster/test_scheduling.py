@@ -416,7 +416,8 @@ def test_dataset_that_has_ended_a_process_runs_on_its_own(schedule, reason, grou
 def test_until_batches_only_what_it_needs_and_leaves_one_job_to_wait_for_it(schedule):
     chains = [chain("acquire", "register", "plan", dataset=name) for name in "ab"]
     _, (batch,), waiting = batched(schedule(until={"register"}), *chains)
-    assert batch == [*chains[0][:2], chains[1][0]] and waiting is chains[1][1]
+    assert waiting.rule == "register"
+    assert {*batch, waiting} == {job for jobs in chains for job in jobs[:2]} and waiting not in batch
 
 
 def test_batch_requests_the_time_of_all_its_jobs_and_the_resources_of_their_rules(schedule):

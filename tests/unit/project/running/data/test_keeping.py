@@ -597,7 +597,7 @@ def test_forced_alignment_keeps_the_transforms_under_labels(has_labels):
     assert kept()[REGISTERED] is None
     if has_labels:
         add_labels()
-    notices = discard_forced([ScheduledJob("align", {"dataset": "a"}, [], "")], configured(), Path())
+    notices = discard_forced(jobs_of("register"), configured(), Path())
     assert saved.path.exists() == bool(notices) == has_labels
     assert not (REGISTERED / "zarr.json").exists()
 
