@@ -42,6 +42,7 @@ from emdiffuse.decision.decision import (
 )
 from emdiffuse.decision.in_project import ProjectRequest, is_pinned_version
 from emdiffuse.decision.request import Request
+from emdiffuse.models.description import read_description
 from emdiffuse.models.retired import ran_alone
 from emdiffuse.project.single_images import as_image, is_single_image, is_stack_without_gaps
 from emdiffuse.project.untrainable import without_untrainable_models
@@ -227,7 +228,7 @@ class _ConfigCompleter:
         self._fixed_datasets = {item.dataset for item in config.restorations if item.key in self._undecided}
         self._fixed_datasets |= config.reference_datasets()
         self._training_datasets = config.supporting_datasets() - self._fixed_datasets
-        self._has_gaps: dict[str, bool] = {}
+        self._may_be_filled: set[str] = set()
         for item in config.restorations:
             for name in item.models:
                 if name not in self.models:
@@ -280,8 +281,8 @@ class _ConfigCompleter:
         if not item.denoiser and (may_only_denoise or any(denoiser for _, denoiser in candidates)):
             request = request.but(default_denoiser=self._default_denoiser(request, resolved))
         self.requests[item.key] = request
-        if not item.model:
-            self._has_gaps[item.dataset] = True in answers
+        if any(read_description(model).fills_gaps for model, _ in candidates):
+            self._may_be_filled.add(item.dataset)
 
         model, denoiser = request.entries_of(*candidates[0])
         if item.calibration and denoiser:
@@ -302,11 +303,11 @@ class _ConfigCompleter:
             return dataset.but(alignment=with_defaults(dataset.alignment, {"equal_brightness": True}))
         if dataset.images or not dataset.source or name in self._fixed_datasets:
             return dataset
-        if self._may_be_images(name) and not self._has_gaps.get(name):
+        if self._may_be_images(name) and name not in self._may_be_filled:
             return dataset.but(images=True)
         tasks = {model.task for model in self.models.values() if name in model.datasets}
-        is_specimen = name not in self._training_datasets or "vemdiffuse-a" in tasks
-        if is_specimen and dataset.alignment.method == "auto":
+        is_filled = name in self._may_be_filled and name not in self._training_datasets
+        if (is_filled or "vemdiffuse-a" in tasks) and dataset.alignment.method == "auto":
             return dataset.but(alignment=dataset.alignment.but(method=IF_NEEDED))
         return dataset
 
