@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from math import ceil, prod
 from pathlib import Path
 from typing import Any
@@ -45,7 +46,12 @@ from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.dense_texture import LostTexture, TextureTest
 from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
 from emdiffuse.evaluation.checks.gaps import GapCheck
-from emdiffuse.evaluation.checks.left_out import compare_with_interpolation, restore_section, side_view
+from emdiffuse.evaluation.checks.left_out import (
+    compare_with_interpolation,
+    group_sections,
+    restore_sections,
+    side_view,
+)
 from emdiffuse.evaluation.checks.removed import RemovalMeasurement, measure_removal
 from emdiffuse.evaluation.checks.second_scan import Image, compare_scans, median_displacement
 from emdiffuse.evaluation.checks.section import RestoredSection, worst_section
@@ -467,9 +473,10 @@ def measure_sections(
 ) -> tuple[RestoredSection, ...]:
     """Return what filling the gaps does to measured slices: in a window, and all over the volume."""
     windows = [window, *spread_windows(volume, _usable_slices(volume), WINDOW_SIDE, SECTION_WINDOW_COUNT)]
-    restore = partial(restore_section, volume, partial(_fill_gaps, volume, decision))
+    restore = partial(restore_sections, volume, partial(_fill_gaps, volume, decision))
+    sections = chain.from_iterable(_test_each(restore, group_sections(volume, windows)))
     with _quiet():
-        return tuple(progress(_test_each(restore, windows), len(windows), "check", "section"))
+        return tuple(progress(sections, len(set(windows)), "check", "section"))
 
 
 def _fill_gaps(
@@ -533,7 +540,7 @@ def negative(values: NDArray[Any]) -> NDArray[Any]:
     return np.asarray(~values if values.dtype.kind in "iu" else -values)
 
 
-def _test_each[Result](test: Callable[[ProbeWindow], Result], windows: list[ProbeWindow]) -> Iterator[Result]:
+def _test_each[Place, Result](test: Callable[[Place], Result], windows: list[Place]) -> Iterator[Result]:
     """Yield the results of a test in the order of the windows."""
     yield test(windows[0])  # before the threads start, as the first test loads the model for all
     yield from map_in_threads(test, windows[1:])

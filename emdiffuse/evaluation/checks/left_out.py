@@ -10,7 +10,7 @@ Conventions
 * The model is given the kept slices as a volume with twice the slice spacing (`metrics.left_out`).
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import product, takewhile
@@ -153,28 +153,49 @@ def side_view(
     return {name: values[:, middle_row].astype(np.float32) for name, values in volumes.items()}
 
 
-def restore_section(volume: Volume, restore: StackRestorer, window: ProbeWindow) -> RestoredSection:
-    """Restore the slices around a window at their real spacing, and average the result over its slice."""
-    slices, grid, middle = read_surrounding_slices(volume, window, SECTION_NEIGHBOURS)
-    first, weights = grid.integration_weights(middle)
+def group_sections(volume: Volume, windows: Iterable[ProbeWindow]) -> list[list[ProbeWindow]]:
+    """Group the windows that lie closely above one another, as in a small stack, and drop repeated ones."""
+    groups: list[list[ProbeWindow]] = []
+    for window in sorted(set(windows), key=lambda window: (window.y, window.x, window.z)):
+        above = _consecutive_slices(range(window.z, window.z - SECTION_NEIGHBOURS - 1, -1), volume)
+        if groups and groups[-1][-1] in (window._replace(z=z) for z in above):
+            groups[-1].append(window)
+        else:
+            groups.append([window])
+    return groups
+
+
+def restore_sections(
+    volume: Volume, restore: StackRestorer, group: Sequence[ProbeWindow]
+) -> list[RestoredSection]:
+    """Restore the slices around some windows at their real spacing, and average the result over each."""
+    slices, grid, top = read_surrounding_slices(volume, group[0], SECTION_NEIGHBOURS, group[-1].z)
     if len(slices) == 1:  # both neighbours are missing, so there is no gap to test
-        return RestoredSection(window, slices[middle], slices[middle])
-    restored = np.tensordot(weights, restore(slices, grid, slice(first, first + len(weights))), 1)
-    return RestoredSection(window, slices[middle], restored)
+        return [RestoredSection(group[0], slices[0], slices[0])]
+    start, _ = grid.integration_weights(top)
+    last, last_weights = grid.integration_weights(top + group[-1].z - group[0].z)
+    restored = restore(slices, grid, slice(start, last + len(last_weights)))
+
+    def section(window: ProbeWindow) -> RestoredSection:
+        index = top + window.z - group[0].z
+        first, weights = grid.integration_weights(index)
+        within = restored[first - start :][: len(weights)]
+        return RestoredSection(window, slices[index], np.tensordot(weights, within, 1))
+
+    return [section(window) for window in group]
 
 
 def read_surrounding_slices(
-    volume: Volume, window: ProbeWindow, radius: int
+    volume: Volume, window: ProbeWindow, radius: int, last_z: int | None = None
 ) -> tuple[NDArray[Any], SliceGrid, int]:
-    """Read a window in its slice and in up to `radius` slices on each side.
+    """Read a window in its slice, or from there to `last_z`, and in up to `radius` slices on each side.
 
     Returns the slices (z, y, x), their grid, and the index of the window's own slice among them.
     """
     z, y, x = window
     # Go outwards in both directions, until a slice is missing or the volume ends.
-    first, last = (
-        _consecutive_slices(range(z, z + sign * (radius + 1), sign), volume)[-1] for sign in (-1, 1)
-    )
+    first = _consecutive_slices(range(z, z - radius - 1, -1), volume)[-1]
+    last = _consecutive_slices(range(z, (last_z or z) + radius + 1), volume)[-1]
     slices = with_mean_for_nan(volume.array[(slice(first, last + 1), y, x)])
     volume_grid = slice_grid(volume)
     return slices, SliceGrid(len(slices), volume_grid.factor, thickness=volume_grid.thickness), z - first

@@ -12,8 +12,9 @@ from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.checks import pictures
 from emdiffuse.evaluation.checks.left_out import (
     compare_with_interpolation,
+    group_sections,
     read_surrounding_slices,
-    restore_section,
+    restore_sections,
     side_view,
 )
 from emdiffuse.evaluation.metrics.left_out import ERROR_BLOCK_SIDE
@@ -94,7 +95,7 @@ def test_section_is_restored_with_the_neighbours_that_exist():
     slices, grid, middle = read_surrounding_slices(volume, WINDOW, 2)
     assert np.array_equal(slices, SLICES[8:12, :128, 40:168]) and (grid.factor, middle) == (3, 1)
     for z in (9, 14):
-        section = restore_section(volume, Linear(), WINDOW._replace(z=z))
+        (section,) = restore_sections(volume, Linear(), [WINDOW._replace(z=z)])
         assert np.array_equal(section.measured, SLICES[z, :128, 40:168])
         assert section.restored == pytest.approx(section.measured)
 
@@ -119,12 +120,21 @@ def test_result_is_averaged_over_a_thick_slice():
     def numbered(slices, grid, wanted):
         return np.arange(grid.length)[wanted, None, None] * np.ones(slices.shape[1:])
 
-    section = restore_section(stack(thickness=1), numbered, WINDOW)
+    section, later = restore_sections(stack(thickness=1), numbered, [WINDOW, WINDOW._replace(z=11)])
     assert section.restored == pytest.approx(10), "the mean of the output slices 9 to 11"
+    assert later.restored == pytest.approx(16)
+    assert np.array_equal(later.measured, SLICES[11, :128, 40:168])
+
+
+def test_only_sections_with_common_slices_are_restored_together():
+    aside = ProbeWindow(2, slice(0, 128), slice(0, 128))
+    windows = [aside, *(WINDOW._replace(z=z) for z in (4, 0, 1, 4, 8, 10, 12))]
+    groups = group_sections(stack(missing=(11,)), windows)
+    assert [[window.z for window in group] for group in groups] == [[2], [0, 1, 4], [8, 10], [12]]
 
 
 def test_section_with_one_neighbour_is_restored():
-    section = restore_section(stack(missing=(10, 7)), lambda slices, *_: 0 * slices[:1], WINDOW)
+    (section,) = restore_sections(stack(missing=(10, 7)), lambda slices, *_: 0 * slices[:1], [WINDOW])
     assert not section.restored.any()
 
 
