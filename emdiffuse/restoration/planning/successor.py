@@ -20,7 +20,7 @@ from emdiffuse.runtime.files.atomic import discard_folder, scratch_folder, swap_
 from emdiffuse.runtime.files.leftovers import TEMPORARY_PATTERN
 from emdiffuse.runtime.files.links import link_file, link_folder
 from emdiffuse.runtime.files.manifest import Manifest, write_manifest
-from emdiffuse.runtime.files.moving import move
+from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.permissions import copy_permissions, remove_until_rewritten
 from emdiffuse.runtime.files.replacing import Replacement
 from emdiffuse.stores.digests import read_digests
@@ -64,6 +64,8 @@ def exchange_with_result(plan: Plan) -> None:
     """Put the finished successor in the place of the result, and delete that."""
     successor = plan.restored
     result = successor.with_name(plan.result.resolve().name)  # the result may be a link to another disk
+    for addition in Manifest(successor).additions:  # links that an interrupted exchange has carried over
+        remove(addition)
     if (result / MANIFEST).exists():
         copy_permissions(result, successor)
         copy_permissions(result / MANIFEST, successor / MANIFEST)

@@ -271,8 +271,8 @@ def _add_attributes(node: Path, values: dict[str, Any]) -> None:
         if not content:
             continue
         if name == ".zattrs":
-            content = values | content
+            content |= values
         else:
-            content["attributes"] = values | content.get("attributes", {})
+            content["attributes"] = content.get("attributes", {}) | values
         with writable(file):
             file.write_text(json.dumps(content, indent=2), encoding="utf-8")

@@ -16,9 +16,11 @@ from restoring import content, cut, settings
 
 from emdiffuse.config import Restoration, layout
 from emdiffuse.restoration.output.stitch import pyramid, stitch
+from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning import dependencies
 from emdiffuse.restoration.planning.plan import kept_slabs
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import DamagedChunkError, OutputError, ReplacedError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.journal import NO_JOURNAL
@@ -133,6 +135,36 @@ def test_plan_of_the_finished_result_discards_the_successor_of_another(planned):
     before = content(STORE)
     fill(planned(seed=4))
     assert planned().restored == STORE and content(STORE) == before and not SUCCESSOR.exists()
+
+
+@pytest.mark.parametrize("is_exchanged", [False, True])
+def test_labels_stay_the_users_if_the_exchange_is_killed(planned, monkeypatch, is_exchanged):
+    exchange = system.exchange_paths
+
+    def kill(first, second):
+        if is_exchanged:
+            exchange(first, second)
+        raise KeyboardInterrupt
+
+    labels = add_labels()
+    plan = planned(seed=4)
+    fill(plan)
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr(system, "exchange_paths", kill)
+        pyramid(plan)
+    pyramid(planned(seed=4))
+    assert Array(STORE / "restored/0").attributes["hash"] == plan.hash
+    assert Manifest(STORE).additions == [labels.parent] and not SUCCESSOR.exists()
+
+
+def test_attribute_that_is_edited_during_a_forced_run_keeps_its_new_value(planned):
+    zarr.open_array(STORE / "restored/1", mode="r+").attrs["note"] = "first"
+    plan = planned()
+    discard_chunks(plan)
+    zarr.open_array(STORE / "restored/1", mode="r+").attrs["note"] = "corrected"
+    fill(plan)
+    pyramid(plan)
+    assert zarr.open_array(STORE / "restored/1").attrs["note"] == "corrected"
 
 
 def test_result_that_is_a_link_is_replaced_where_it_lies(planned):
