@@ -15,14 +15,19 @@ from emdiffuse.config import layout
 from emdiffuse.project.jobs.job import Job
 from emdiffuse.project.jobs.listing import JobList
 from emdiffuse.project.jobs.receipts import Receipt, read_receipt, receipt_file
+from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.additions import NO_GRID
 from emdiffuse.runtime.files.atomic import atomic_file, discard_folder, scratch_folder, swap_in, write_json
+from emdiffuse.runtime.files.hdf5_additions import is_hdf5
 from emdiffuse.runtime.files.leftovers import TEMPORARY_PATTERN
 from emdiffuse.runtime.files.links import link_file, link_folder
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.files.replacing import Replacement, keep_if_foreign, require_replaceable
 from emdiffuse.stores.provenance import backup_path
+
+PATHS_FILE = "paths.json"
+"""The file that says which of the paths of a result existed when it was kept."""
 
 
 class EarlierResult:
@@ -47,7 +52,9 @@ class EarlierResult:
         """Keep the present result. Without hard links, this raises `OSError` instead of copying."""
         remove(self._folder)
         paths = dict.fromkeys(_belongings(self.job))
-        write_json(self._folder / "paths.json", [str(path.relative_to(self._run)) for path in paths])
+        write_json(
+            self._folder / PATHS_FILE, {str(path.relative_to(self._run)): path.exists() for path in paths}
+        )
         for path in filter(Path.exists, paths):
             copy = self.copy_of(path)
             copy.parent.mkdir(parents=True, exist_ok=True)
@@ -58,8 +65,13 @@ class EarlierResult:
         os.link(self._present_receipt, self._folder / "receipt.json")
 
     def put_back(self) -> None:
-        """Make it the job's result again. A store whose labels would not fit raises `OutputError`."""
-        paths = [self._run / name for name in json.loads((self._folder / "paths.json").read_bytes())]
+        """Make it the job's result again; raise an error if it is not intact, or if labels would not fit."""
+        existed = json.loads((self._folder / PATHS_FILE).read_bytes())
+        paths = [self._run / name for name in existed]
+        for name in filter(existed.get, existed):
+            _require_intact(self.copy_of(self._run / name))
+        for file in filter(is_hdf5, paths):  # labels in it would be set aside with it
+            require_replaceable(file, Replacement(grid=NO_GRID))
         for path in paths:
             if path.is_dir() or self.copy_of(path).is_dir():
                 _put_folder_back(self.copy_of(path), path, self.job)
@@ -69,13 +81,20 @@ class EarlierResult:
         if self.job.rule == "pyramid":
             discard_folder(layout.successor(self.job.record.parent))
         if read_receipt(self._present_receipt) != self.receipt:
-            for file in filter(Path.exists, self.job.results):
+            for file in filter(Path.is_file, (*paths, *self.job.results)):
                 file.touch()  # a user's rule may have seen the result of the change
             _put_file_back(self._folder / "receipt.json", self._present_receipt)
 
     def forget(self) -> None:
         """Delete what is kept."""
         discard_folder(self._folder)
+
+
+def kept_folders(results: Path) -> dict[str, Path]:
+    """Return the folder of each earlier result, by the ID of its job, which may no longer be listed."""
+    root = layout.earlier_results(results)
+    files = (file for depth in (1, 2, 3) for file in root.glob("[!.]*/" * depth + PATHS_FILE))
+    return {file.parent.relative_to(root).as_posix(): file.parent for file in sorted(files)}
 
 
 def _belongings(job: Job) -> Iterator[Path]:
@@ -91,6 +110,13 @@ def _link_own_files(folder: Path, copy: Path) -> None:
     link_folder(folder, copy, ignored=[TEMPORARY_PATTERN], follows_links=False)
     for addition in Manifest(copy).additions:
         remove(addition)
+
+
+def _require_intact(copy: Path) -> None:
+    """Refuse a copy that has lost files, or a folder that was edited through its hard links."""
+    manifest = Manifest(copy)
+    if not copy.exists() or (copy.is_dir() and (manifest.missing() or manifest.first_changed_file())):
+        raise StoreError(f"{copy}: this is no longer the result that was kept")
 
 
 def _put_folder_back(copy: Path, folder: Path, job: Job) -> None:

@@ -39,7 +39,7 @@ def put_results_back(run: WorkflowRun, judge: Judge) -> bool:
     logger.info("A change was undone, so the results from before it are put back.")
     run.invocation.snapshot.save()  # which stops the remaining jobs of the change
     for result in results:
-        with suppress(EmdiffuseError):  # its job then runs, and says what is in the way
+        with suppress(EmdiffuseError, OSError, ValueError):  # its job then runs, and says what is in the way
             result.put_back()
         result.forget()
     run.raw.forget()

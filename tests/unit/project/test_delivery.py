@@ -147,5 +147,5 @@ def test_cleaning_offers_the_exports_in_an_earlier_format():
     config = in_group("meier", "mrc")
     deliver(config)
     stores = StoreCleaner(config, Path()).stores()
-    offered = {store.path for store in stores if not (store.is_listed or store.kept)}
+    offered = {store.path for store in stores if store.kind == "unlisted" and not store.kept}
     assert offered == {WITHDRAWN / "a-m.tif", WITHDRAWN / "measured-a.tif"}

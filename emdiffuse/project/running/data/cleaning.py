@@ -3,7 +3,7 @@
 Converted volumes, registered volumes and training patches can be recomputed from the raw data. Such a store
 (a Zarr folder) is deleted only if it can be made again, if all results that need it are finished, and if
 users have added nothing to it. The results that the configuration no longer lists are deleted under the same
-conditions, with their exports.
+conditions, with their exports. The `remains` of changes go once no unfinished work needs them.
 """
 
 import uuid
@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
+from typing import Literal
 
 from tqdm import tqdm
 
@@ -27,6 +28,7 @@ from emdiffuse.project.delivery import arrange_exports
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.running.data.raw_inputs import RawInput
+from emdiffuse.project.running.data.remains import remains_of_changes
 from emdiffuse.project.running.data.remaking import StoreDependencies
 from emdiffuse.project.running.data.unlisted import (
     forget_dataset,
@@ -47,14 +49,21 @@ from emdiffuse.runtime.progress import progress
 TRASH_PREFIX = ".deleted-"
 """A store is renamed with this prefix before it is deleted, so that a partial store is never found."""
 
+Kind = Literal["intermediate", "unlisted", "remains"]
+HEADINGS: dict[Kind, str] = {
+    "intermediate": "These stores will be deleted; they are made again if later work needs them:",
+    "unlisted": "These results and stores ({total}) are no longer listed, and will be deleted:",
+    "remains": "These remains of changes ({total}) will be deleted; undoing one then repeats its work:",
+}
+
 
 @dataclass(frozen=True)
 class IntermediateStore:
-    """An intermediate store, or a part of an unlisted result; `kept` is the reason to keep it, if any."""
+    """A folder or a file that `clean` considers; `kept` is the reason to keep it, if any."""
 
     path: Path
     kept: str | None = None
-    is_listed: bool = True
+    kind: Kind = "intermediate"
 
 
 class StoreCleaner:
@@ -85,7 +94,12 @@ class StoreCleaner:
             else:
                 reason = reasons[path] or _irreplaceable_content(path)
             stores.append(IntermediateStore(path, reason))
-        return stores + list(self._unlisted())
+        remains = (IntermediateStore(path, reason, "remains") for path, reason in self._remains.items())
+        return [*stores, *self._unlisted(), *remains]
+
+    @cached_property
+    def _remains(self) -> dict[Path, str | None]:
+        return dict(remains_of_changes(self._judge))
 
     @cached_property
     def _named_inputs(self) -> set[Path]:
@@ -113,7 +127,7 @@ class StoreCleaner:
                 reason = _irreplaceable_content(path)
             if not reason and path != store and shows_other_data(path, store):
                 reason = "it may be all that is left of earlier raw files"
-            yield IntermediateStore(path, reason, is_listed=False)
+            yield IntermediateStore(path, reason, "unlisted")
 
     def delete(self, stores: Sequence[Path]) -> None:
         """Delete stores, after saving what later reports and runs need of them."""
@@ -133,7 +147,7 @@ class StoreCleaner:
         for store in stores:
             if reason := unlisted.get(store):
                 raise StoreError(f"nothing was deleted, because of a change to {store}: {reason}", store)
-            if not (store in unlisted or store.name.startswith(TRASH_PREFIX)):
+            if not (store in unlisted or store in self._remains or store.name.startswith(TRASH_PREFIX)):
                 _require_deletable(store, remaking)
         names = {name for name in self._stored_datasets() if name not in self.config.datasets}
         for store in progress(stores, len(stores), "deleting", "store"):
@@ -159,6 +173,8 @@ class StoreCleaner:
             paths += sorted([*folder.glob(pattern), *folder.glob(f"{TRASH_PREFIX}*")])
         for folders in ("restored/*/*", "withdrawn", "withdrawn/*", "exported", "exported/*", "exported/*/*"):
             paths += sorted(self.results.glob(f"{folders}/{TRASH_PREFIX}*"))
+        for folders in ("", "*/", "*/*/"):
+            paths += sorted(layout.earlier_results(self.results).glob(f"{folders}{TRASH_PREFIX}*"))
         return paths
 
     def _reasons_to_keep(self) -> Iterator[tuple[Path, str | None]]:
@@ -248,20 +264,17 @@ def _irreplaceable_content(store: Path) -> str | None:
 def format_cleaning_plan(stores: Sequence[IntermediateStore]) -> str:
     """Return which stores are kept and why, and which will be deleted, with their sizes."""
     lines = [f"Keeping {store.path}: {store.kept}." for store in stores if store.kept]
-    if left := [store.path for store in stores if store.kept and not store.is_listed]:
+    if left := [store.path for store in stores if store.kept and store.kind == "unlisted"]:
         size = _format_size(sum(_freed_bytes(left)))
         lines.append(f"Of these, {size} are no longer in the configuration, and can be deleted by hand.")
     unneeded = [store for store in stores if not store.kept]
     if not unneeded:
         return "\n".join([*lines, "There is nothing to delete."])
     sizes = dict(zip(unneeded, _freed_bytes([store.path for store in unneeded]), strict=True))
-    for is_listed in (True, False):
-        part = {store.path: size for store, size in sizes.items() if store.is_listed == is_listed}
-        if part and is_listed:
-            lines.append("These stores will be deleted; they are made again if later work needs them:")
-        elif part:
-            total = _format_size(sum(part.values()))
-            lines.append(f"These results and stores ({total}) are no longer listed, and will be deleted:")
+    for kind, heading in HEADINGS.items():
+        part = {store.path: size for store, size in sizes.items() if store.kind == kind}
+        if part:
+            lines.append(heading.format(total=_format_size(sum(part.values()))))
         lines += [f"{_format_size(size):>8}  {path}" for path, size in part.items()]
     lines.append(
         f"This frees {_format_size(sum(sizes.values()))}. Raw data, models and listed results are kept."

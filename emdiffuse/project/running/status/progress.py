@@ -263,11 +263,11 @@ def _queued_jobs_of_run(folder: Path) -> list[QueuedJob]:
 def disk_use(folder: Path, results: Path) -> dict[str, int]:
     """Return the bytes in each folder of results and of the models, and under ``free`` those that are left.
 
-    A file with several hard links counts once.
+    A file with several hard links counts once, and for a hidden folder only if no other one has it.
     """
     sizes = {}
     seen = set()
-    for top in (*sorted(results.glob("*")), folder / "experiments"):
+    for top in (*sorted(results.glob("[!.]*")), folder / "experiments", *sorted(results.glob(".*"))):
         if not top.is_dir():
             continue
         sizes[top.name] = 0
