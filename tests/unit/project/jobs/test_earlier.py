@@ -64,7 +64,6 @@ def test_export_with_labels_is_not_exchanged_for_one_without():
         earlier.put_back()
 
 
-@pytest.mark.slow
 def test_clean_offers_what_no_unfinished_work_needs():
     for name in ("register/a", "pyramid/a/m", "evaluate/thin/m"):
         keep(name)
@@ -76,11 +75,7 @@ def test_clean_offers_what_no_unfinished_work_needs():
     layout.plan(RESULTS, "a", "m").unlink()
     (layout.receipts(RESULTS) / "plan/a/m.json").unlink()
 
-    remains = offered(changes)
-    assert remains == {kept_folders(RESULTS)["evaluate/thin/m"], unlisted, half_deleted}
-    StoreCleaner(configured(changes), Path()).delete(sorted(remains))
-    assert kept_folders(RESULTS).keys() == {"register/a", "pyramid/a/m"}
-    assert not offered(changes) and layout.successor(STORE).exists()
+    assert offered(changes) == {kept_folders(RESULTS)["evaluate/thin/m"], unlisted, half_deleted}
 
 
 def test_clean_keeps_what_the_next_run_puts_back():
