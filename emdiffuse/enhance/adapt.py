@@ -156,10 +156,14 @@ def adapt(
     if recorded and not predates_recorded_settings(recorded):
         model = _with_recorded_recipe(model, recorded, settings, out)
     _refuse_removed_recipe(model, out)
+    aligns_by_default = recorded is None or _aligns_by_default(recorded, settings, out)
+    if settings.align is None and not aligns_by_default:  # other slices would begin the training again
+        settings = replace(settings, align=False)
     state: dict[str, Any] = {
         "settings": ResolvedSettings.of(settings).as_json(),
         "recipe": model.model_dump(mode="json", exclude={"datasets": True, "training": {"init_from"}}),
         "data": data_digest,
+        "aligns_by_default": aligns_by_default,
         "finish": corrected_command(Remedy({"minutes": SHORTEST_MINUTES})),
     }
 
@@ -444,6 +448,12 @@ def _with_recorded_recipe(
             out,
         )
     return model
+
+
+def _aligns_by_default(recorded: dict[str, Any], settings: Enhancement, out: Path) -> bool:
+    """Return whether slices are aligned unasked, which they are not in work that began up to 0.8.0."""
+    is_continued = predates_recorded_settings(recorded) or _recorded_settings(recorded, out).is_for(settings)
+    return not is_continued or bool(recorded.get("aligns_by_default"))
 
 
 def _refuse_removed_recipe(model: Model, out: Path) -> None:

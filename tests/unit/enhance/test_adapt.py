@@ -35,6 +35,7 @@ from emdiffuse.runtime.errors import EmdiffuseError, OutputError
 from emdiffuse.runtime.files.work_folders import write_manifest
 from emdiffuse.runtime.interruption import Interrupted
 from emdiffuse.stores.pairs import open_pairs
+from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.training import recipes
 from emdiffuse.training import train as training
 from emdiffuse.training.provenance import record_settings, training_provenance
@@ -207,6 +208,21 @@ def test_interrupted_work_keeps_its_recipe_and_takes_the_new_time(thin, tmp_path
 
     _, other = recipe_of(monkeypatch, thin, out, replace(settings, thickness=1), 20)
     assert other.thickness == 1 and other.patches.limit > first.patches.limit, "other settings begin anew"
+
+
+@pytest.mark.slow
+def test_work_that_began_without_an_alignment_resumes_on_the_same_slices(thin, tmp_path, monkeypatch):
+    out = tmp_path / "mine"
+    settings = Enhancement(model_ref("vemdiffuse"), factor=Fraction(6))
+
+    def conversion(settings):
+        (store,), _ = recipe_of(monkeypatch, thin, out, settings)
+        return read_provenance(store).hash
+
+    unaligned = conversion(replace(settings, align=False))
+    state = tmp_path / ".mine.adapting/adapting.json"
+    state.write_text(state.read_text().replace("aligns_by_default", "unknown"))
+    assert conversion(settings) == conversion(settings) == unaligned
 
 
 def test_work_without_a_stored_recipe_resumes_with_that_of_its_provenance(thin, tmp_path, monkeypatch):
