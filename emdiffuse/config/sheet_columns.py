@@ -14,8 +14,6 @@ KEY_COLUMNS = ("name", *(key for key in Dataset.model_fields if key != "notes"),
 """The column `alignment` holds the alignment method. `truth` goes to the dataset's restoration."""
 MISPLACED_KEYS = {*Restoration.model_fields, *Sampler.model_fields, *Alignment.model_fields, "export"}
 """Keys that a user may expect to work in a sheet."""
-MIN_SIMILARITY_OF_EQUAL_LENGTH = 0.75
-"""That of a word of four letters, in which one is wrong or two are swapped."""
 
 
 def is_key(column: str) -> bool:
@@ -32,5 +30,13 @@ def column_advice(column: str) -> str | None:
 
 
 def _resembles(word: str, key: str) -> bool:
-    threshold = MIN_SIMILARITY_OF_EQUAL_LENGTH if len(word) == len(key) else MIN_SIMILARITY
-    return key.endswith(f"_{word}") or SequenceMatcher(None, word, key).ratio() >= threshold
+    is_similar = SequenceMatcher(None, word, key).ratio() >= MIN_SIMILARITY
+    return is_similar or key.endswith(f"_{word}") or _is_slip(word, key)
+
+
+def _is_slip(word: str, key: str) -> bool:
+    """Return whether one letter of a short key is wrong, or two are swapped."""
+    if len(word) != len(key) or len(key) < 4:
+        return False
+    wrong = sum(typed != meant for typed, meant in zip(word, key, strict=True))
+    return wrong == 1 or (wrong == 2 and sorted(word) == sorted(key))

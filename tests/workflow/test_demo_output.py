@@ -80,7 +80,8 @@ def test_terminal_has_the_stages_and_the_verdict_and_the_logs_have_the_rest(proj
     project.config["title"] = "Another title"
     terminal = project.run().stderr
     assert re.findall(r"(?m)^ *\d+:\d\d  (\w+): ", terminal) == ["Report"]
-    assert re.search(r"(?m)^-5deg +gap v1\.2 .*\([+-]\d\S* dB\) +results/restored/.* no$", terminal)
+    row = r"(?m)^-5deg +gap v1\.2 .*\([+-]\d\S* dB\); 1 warning +results/restored/.* no$"
+    assert re.search(row, terminal)
     assert "results/report.html" in terminal and len(terminal.splitlines()) < 25
     assert "rule report:" not in terminal and " on node " not in terminal
     assert "rule report:" in max(project.folder.glob(".snakemake/log/*")).read_text(encoding="utf-8")

@@ -231,7 +231,7 @@ def test_error_in_the_configuration_is_not_blamed_on_the_sheet(tmp_path):
 
 
 def test_columns_of_the_user_stay_text_under_their_headings(tmp_path):
-    own = ["Genotype", "tissue", "species", "sample", "date", "Dose (e/nm2)", "group leader", "notes", "No."]
+    own = ["Genotype", "Site", "species", "sample", "date", "Dose (e/nm2)", "group leader", "notes", "No."]
     rows = [["name", "source", "group", *own, "#price"], ["a", "b.tif", "007", *["[1, <b>]"] * len(own), "9"]]
     (tmp_path / "a.tsv").write_text("\n".join("\t".join(row) for row in rows))
     dataset = Dataset(**read_sheet(tmp_path / "a.tsv")["a"])
