@@ -232,9 +232,8 @@ class Entries(Section):
     def holds_images(self, dataset: str) -> bool:
         """Return whether a dataset contains separate images, rather than the slices of a volume."""
         settings = self.datasets[dataset]
-        return settings.images or (
-            settings.keep_every is not None and self.datasets[settings.keep_every.dataset].images
-        )
+        thinned = self.datasets[settings.keep_every.dataset] if settings.keep_every else settings
+        return bool(settings.images or thinned.images)
 
     def truth(self, item: Restoration) -> str | None:
         """Return the dataset that is the ground truth of a restoration, if any."""

@@ -5,7 +5,7 @@ Its file, the *marker*, has one line each for the hash of the result, the format
 
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.runtime.files.atomic import write_atomically
@@ -77,7 +77,7 @@ def read_export(marker: Path) -> Export | None:
         result_hash, format, *lines = marker.read_text(encoding="utf-8").splitlines()
         path, *parts = (_seen_from(marker, line) for line in lines)
         if format in layout.EXPORT_EXTENSIONS:
-            return Export(result_hash, cast(layout.ExportFormat, format), path, tuple(parts))
+            return Export(result_hash, format, path, tuple(parts))
     return None
 
 

@@ -110,7 +110,7 @@ class StoreCleaner:
         listed = dict(self._reasons_to_keep())
         stores = [path for path in self._existing_stores() if path not in listed]
         unlisted = unlisted_results(self.config, self.results)
-        origins = {}  # the store that records the raw files of each path
+        origins: dict[Path, Path] = {}  # the store that records the raw files of each path
         for store in sorted(self.results.glob(layout.restored_store(Path(), "*", "*").as_posix())):
             own = [store] if store in unlisted else []
             origins |= dict.fromkeys([*own, *unlisted_exports(store, self.config)], store)
