@@ -33,6 +33,8 @@ def pretrained_labels(config: Config) -> dict[str, str]:
 
 def has_misleading_label(restored: Path) -> bool:
     """Return whether the label of a project's restored store mentions a trained model that has given way."""
+    if len(restored.parents) < 4:  # it lies in no project
+        return False
     dataset, label, _ = restored.parts[-3:]
     with suppress(StoreError):  # not every restoration has a decision
         choices = read_decision(layout.decision(restored.parents[3], dataset, label)).choices

@@ -66,6 +66,6 @@ def test_files_older_than_version_1_are_read(tmp_path, monkeypatch):
     enhance = ["enhance", "raw/noisy.tif", "now.tif", "--model", "experiments/denoise/best", "--steps", "4"]
     app(enhance, standalone_mode=False)
     apart = np.abs(tifffile.imread("now.tif").astype(int) - tifffile.imread("old2.tif"))
-    assert apart.max() <= 1, "the same image, to one grey level"
+    assert apart.mean() < 1, "the same image, except for dense tissue, which is now kept"
     with pytest.raises(ConfigError, match="early version"):
         require_continuable()

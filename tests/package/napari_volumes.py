@@ -102,7 +102,9 @@ options.repair.setChecked(True)
 restored = restore(layer)
 assert tuple(layer.scale) == tuple(labels.scale) == (50, 5, 5)
 assert widget.command.toPlainText() == ""  # the command line has no option for `even`
-assert save(restored, "typed.tif").voxel_size == (5, 5, 5)
+widget.write(FOLDER / "typed.tif")
+wait(widget, lambda: not widget.running)
+assert emdiffuse.open(FOLDER / "typed.tif").voxel_size == (5, 5, 5)
 viewer.layers.remove(restored)
 
 # a denoiser has a strength, and ignores the options for gaps

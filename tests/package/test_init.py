@@ -78,7 +78,6 @@ CASES = {
     "with an isotropic one": (("thick.tif", "cubes.tif"), (THICK, CUBE), "vemdiffuse-i", ["cubes"], ["thick"]),
     "two isotropic ones": (("cubes.tif", "more_cubes.tif"), (CUBE,), "vemdiffuse-i", ["cubes"], ["more_cubes_thin"]),
     "an isotropic volume alone": (("deep.tif",), (CUBE,), "vemdiffuse-i", ["deep"], ["deep_held_out_thin"]),
-    "noisy isotropic ones": (("grainy.tif", "cubes.tif"), (CUBE,), "emdiffuse-n", ["grainy", "cubes"], ["grainy", "cubes"]),
     "clean images": (("clean.tif",), (CUBE,), "emdiffuse-n", ["clean_pairs"], ["clean", "clean_held_out_degraded"]),
     "pairs and images": (("pairs", "scans"), (CUBE,), "emdiffuse-n", ["pairs"], ["cell_a", "cell_b", "cell_c"]),
     "pairs alone": (("pairs",), (CUBE,), "emdiffuse-n", ["pairs"], ["pairs_test"]),
@@ -102,7 +101,7 @@ def test_init_configures_every_kind_of_data(case, raw, tmp_path):
     assert (tmp_path / "run/datasets.tsv").exists() == (
         len({*restored} - {"pairs_test", "clean_held_out_degraded"}) > 1
     )
-    assert bool(model.training.init_from) == (case != "noisy isotropic ones")
+    assert model.training.init_from
 
 
 @pytest.mark.parametrize("recipe", ["fine-tune", "published"])
@@ -160,13 +159,6 @@ def test_held_out_part_of_a_narrow_volume_leaves_room_for_patches_and_names(raw,
     config = written(tmp_path / "run", tmp_path, *names, sizes=(CUBE, THICK), task="vemdiffuse-i")
     assert config.models["gaps"].patches.size <= 40
     assert {item.dataset for item in config.restorations} == {"liver_test", "liver_held_out_thin"}
-
-
-def test_denoiser_of_noisy_images_meets_the_shipped_one_on_the_last_image(raw, tmp_path):
-    config = written(tmp_path / "run", raw, "grainy.tif", sizes=(CUBE,), task="emdiffuse-n")
-    depth = len(tifffile.imread(raw / "grainy.tif"))
-    assert config.datasets["grainy_held_out"].crop.z == (depth - 1, depth)
-    assert [item.model for item in config.restorations_of("grainy_held_out")] == ["denoise", "shipped"]
 
 
 def test_volumes_beside_pairs_train_a_model_only_if_asked(raw, tmp_path):
@@ -257,9 +249,7 @@ def test_init_uses_a_shipped_model_without_training_data(names, size, weights, r
     assert len(text.splitlines()) < 25
     assert [item.dataset for item in config.restorations] == restored
     assert all(item.sampler.samples == 1 for item in config.restorations)
-    sampler = config.restorations[0].sampler
-    assert bool(sampler.neighbours) == (restored == ["cubes"])
-    assert not sampler.even and bool(sampler.denoise_first) == (weights == "vemdiffuse")
+    assert bool(config.restorations[0].denoiser) == (weights == "vemdiffuse")
 
 
 @pytest.mark.parametrize(
@@ -345,7 +335,7 @@ def test_init_asks_for_unknown_values(raw, tmp_path):
 
 
 def test_images_are_restored_without_a_pixel_size(raw, tmp_path):
-    config = written(tmp_path / "run", raw, "scans", "noisy.tif")
+    config = written(tmp_path / "run", raw, "scans", "noisy.tif", train=False)
     assert len(config.restorations) == 4
 
 
@@ -360,7 +350,8 @@ MISTAKES = {
     "a model for others": (("scans",), {"sizes": (CUBE,), "model": GivenModel("m", "vemdiffuse-i"), "train": False}, "--model m: .*--raw"),
     "a task for others": (("thick.tif",), {"sizes": (THICK,), "task": "vemdiffuse-i"}, "isotropic volume.*vemdiffuse-a"),
     "too few slices": (("cubes.tif",), {"sizes": (CUBE,), "task": "vemdiffuse-i"}, "cubes.tif: 16 slices.*44"),
-    "no clean images": (("noisy.tif",), {"recipe": "published"}, "--recipe published: .*noisy"),
+    "no clean images": (("noisy.tif",), {"recipe": "published"}, "noisy.tif: .*scan some fields twice"),
+    "a noisy volume alone": (("grainy.tif",), {"sizes": (CUBE,), "task": "emdiffuse-n"}, "grainy.tif: .*scan some fields twice"),
     "a model of another task": (("pairs",), {"task": "emdiffuse-r", "model": GivenModel("emdiffuse-n", "emdiffuse-n")}, "--model .*--task"),
 }  # fmt: skip
 

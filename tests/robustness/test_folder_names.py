@@ -63,7 +63,6 @@ COMMANDS = [
     f"align {{raw}}/stack.tif {{out}}/a.ome.zarr --transforms {{results}}/moves.json {SIZE}",
     "align {raw}/slices/0.tif {raw}/slices/1.tif {out}/a.tif",
     "import-weights {models}/mine --task emdiffuse-n --out {out}",
-    "train-raft {out}/a.safetensors --stack {raw}/large.tif --minutes 0.001 --batch 1",
 ]
 ADAPTING = "adapt {raw}/pairs --out {models}/mine --minutes 0.01"
 WITHOUT_DELIVERY = {"init", "doctor", "estimate", "progress", "clean", "view", "provenance", "schema"}

@@ -44,7 +44,7 @@ def save(path, values, noise):
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory, specimen, commands):
-    """A project in which a trained denoiser has restored the liver, and another group has images."""
+    """A project whose denoiser for the liver was trained too briefly to win, and another group has images."""
     folder = tmp_path_factory.mktemp(MARKER)
     marked = 64 + specimen[:3, :96, :96] / 2 + 60 * grating(96)
     save(folder / "liver.tif", specimen[:16:4, 100:164, 100:164], noise=20)
@@ -83,7 +83,7 @@ def test_report_shows_the_markers_and_the_training_of_the_denoiser(project):
     assert "restorer" not in text
 
 
-@pytest.mark.parametrize(("name", "word"), [("liver.html", "mine"), ("index.html", "liver")])
+@pytest.mark.parametrize(("name", "word"), [("liver.html", "emdiffuse-n"), ("index.html", "liver")])
 def test_page_holds_no_marker(project, name, word):
     text = (project.folder / "results/exported/meier" / name).read_text(encoding="utf-8")
     pictures = embedded_pictures(text)
