@@ -107,6 +107,8 @@ def _unused_denoising_options[RequestType: Request](decision: Decision[RequestTy
         yield from _unused_if_set(
             "no step denoises", denoiser=request.denoiser, neighbours=sampler.neighbours
         )
+    if not (denoises or decision.fills_gaps):
+        yield from _unused_if_set("no step denoises", denoise_first=sampler.denoise_first)
     if is_switched_off:
         yield from _unused_if_set("no step denoises", strength=0 < sampler.strength < 1)
     if is_only_step:

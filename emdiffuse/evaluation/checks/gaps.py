@@ -227,7 +227,7 @@ class GapCheck(CheckResult):
     def advice(self) -> str:
         """What to do next; `adapt` is never advised, because it gains too little on gaps."""
         if self.displaced:
-            return "The slices are not aligned, which limits all methods: check again with `--instrument`."
+            return "The slices are not aligned, which limits all methods: check again with `--align`."
         if self._shipped_model_advice:
             return self._shipped_model_advice
         if self.model == "linear":

@@ -13,11 +13,13 @@
 import base64
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import cache, lru_cache, partial
+from functools import cache, partial
 from math import prod
+from threading import Lock
 from typing import Any
 
 import numpy as np
+from cachetools import LRUCache
 
 from emdiffuse.core.boxes import Box, expand, overlapping_cells, relative_to, shape_of
 from emdiffuse.imaging.slice_matching.matcher import MIN_CONTROL_RATIO, SliceMatcher
@@ -175,7 +177,8 @@ class StackMatches:
         self._journal = journal if digests else replace(journal, memory=None)
         self._grids = cache(partial(PatchGrid, self.size))
         # Links that are saved on disk can be read again, so only a few stretches then stay in memory.
-        self._stretch = lru_cache(3 if journal.folder else None)(self._load_or_measure)
+        self._stretches: LRUCache[int, list[SliceMatch]] = LRUCache(3 if journal.folder else self.depth)
+        self._lock = Lock()
         self._digests = digests or [UNKNOWN_DIGEST] * self.depth
         journal.map("measured", self._measure, self.depth, "measuring shifts", "slice", size=STRETCH_SLICES)
 
@@ -188,6 +191,16 @@ class StackMatches:
     def _measure(self, zs: range) -> list[None]:
         """Measure one stretch as a task of the journal. Its links are saved separately, not returned."""
         return [None] * len(self._stretch(zs.start))
+
+    def _stretch(self, start: int) -> list[SliceMatch]:
+        """Return the links of a stretch. A cached method would form a cycle, which keeps the source open."""
+        with self._lock:
+            links = self._stretches.get(start)
+        if links is None:
+            links = self._load_or_measure(start)
+            with self._lock:
+                self._stretches[start] = links
+        return links
 
     def _load_or_measure(self, start: int) -> list[SliceMatch]:
         """Return the links of the stretch that begins at slice `start`."""

@@ -75,9 +75,9 @@ def test_advice_to_align_can_be_followed(specimen, tmp_path):
     shifts = np.random.default_rng(0).integers(0, 14, (5, 2))
     stack = [plane[y : y + 112, x : x + 112] for plane, (y, x) in zip(specimen[::2], shifts, strict=False)]
     tifffile.imwrite(tmp_path / "sbf.tif", np.stack(stack))
-    before = emdiffuse.check(tmp_path / "sbf.tif", "linear", factor=2)
+    before = emdiffuse.check(tmp_path / "sbf.tif", "linear", factor=2, align=False)
     after = emdiffuse.check(tmp_path / "sbf.tif", "linear", factor=2, align=True)
-    assert "`--instrument`" in before.advice and "align" not in after.advice
+    assert "`--align`" in before.advice and "align" not in after.advice
     assert after.errors["restored"].mean() < before.errors["restored"].mean()
 
 
