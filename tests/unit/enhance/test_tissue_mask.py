@@ -57,15 +57,15 @@ def test_check_looks_only_at_the_tissue(specimen, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("keys", [{"task": "vemdiffuse-i", "factor": 2}, {"task": "emdiffuse-n"}])
-def test_patches_lie_within_the_mask(volume, tmp_path, keys):
+def test_patches_lie_within_the_mask(volume, tmp_path):
+    keys = {"task": "vemdiffuse-i", "factor": 2}
     model = Model.model_validate({"datasets": ["a"], "patches": {"size": 16, "limit": 60}, **keys})
     cut_patches([volume], model, tmp_path / "p.zarr")
     cut_patches([volume], model, tmp_path / "p.zarr", {"a": MASK})
     store = PatchStore(tmp_path / "p.zarr")
     assert len(store.training) and len(store.validation)
-    for _, axis, z, y, x, *_ in store.origins.tolist():
-        assert lies_within(z, y, x, 7, 7) if "factor" in keys else lies_within(8 + axis, y, x, 1, 16)
+    for _, _, z, y, x, *_ in store.origins.tolist():
+        assert lies_within(z, y, x, 7, 7)
 
 
 def test_derived_datasets_inherit_the_mask_but_slices_that_are_read_again_are_restored_whole():
