@@ -155,7 +155,7 @@ def test_one_field_is_split_by_region_and_masked_patches_are_left_out(specimen, 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["vemdiffuse-i", "vemdiffuse-a", "emdiffuse-n", "pairs"])
+@pytest.mark.parametrize("kind", ["vemdiffuse-i", "vemdiffuse-a", "pairs"])
 def test_no_patch_reaches_into_padding(specimen, tmp_path, kind):
     values, path = specimen[: 24 if kind == "vemdiffuse-i" else 4, :96, :80].copy(), tmp_path / "a.ome.zarr"
     values[:, :, :10] = 0

@@ -95,7 +95,7 @@ def test_first_screen_of_a_specimen_has_pictures_verdict_and_methods(browser, tm
         assert page.locator("h1").inner_text().split() == ["liver", "#2", "liver", "#2.tif"]
         parts = page.locator(".lead, .top, .from-side, .verdict, .remarks, p.methods").all()
         boxes = [part.bounding_box() for part in parts]
-        assert len(boxes) == 8 and all(box["y"] + box["height"] <= 800 for box in boxes)
+        assert len(boxes) == 9 and all(box["y"] + box["height"] <= 800 for box in boxes)
 
         page.context.grant_permissions(["clipboard-read", "clipboard-write"])
         page.get_by_role("button", name="Copy").click()

@@ -62,10 +62,10 @@ def test_frequency_bands_divide_the_cosine_transform(shape):
 def test_volume_denoising_beats_single_slices_and_the_best_gaussian():
     truth = TISSUE[:12]
     scan = noisy(truth)
-    restored, alone = np.asarray(emdiffuse.restore(scan)), emdiffuse.restore(scan, "emdiffuse-n")
+    restored, alone = np.asarray(emdiffuse.restore(scan)), emdiffuse.restore(scan, neighbours=False)
     assert gain(restored, alone, truth) > 1.3
     assert all(gain(restored, gaussian_filter(1.0 * scan, s), truth) > 0.4 for s in (0.7, 0.85, 1, 1.2))
-    assert np.array_equal(alone[5], emdiffuse.restore(scan[5])), "a named model does what it did"
+    assert np.array_equal(alone[5], emdiffuse.restore(scan[5]))
 
 
 @pytest.mark.slow
@@ -264,13 +264,13 @@ def test_gaps_of_noisy_volumes_are_filled_from_denoised_slices():
     scan, fill = noisy(truth[::4]), partial(emdiffuse.restore, model=own("clean-filler"), factor=4)
     restored, plain = np.asarray(fill(scan)), np.asarray(fill(scan, denoise_first=False))
     assert gain(restored[generated], plain[generated], truth[generated]) > 0.5
-    assert np.array_equal(restored[::4], scan)
+    assert np.array_equal(plain[::4], scan) and gain(restored[::4], scan, truth[::4]) > 4
     assert np.array_equal(fill(truth[::4]), fill(truth[::4], denoise_first=False)), "clean slices are not"
 
 
 @pytest.mark.slow
-def test_even_denoises_thick_slices():
+def test_thick_slices_are_denoised_without_an_instrument():
     truth = TISSUE[:16, :48, :48]
     scan = noisy(truth.reshape(4, 4, 48, 48).mean(1))
     fill = partial(emdiffuse.restore, scan, own("clean-filler"), factor=4, thickness=1)
-    assert gain(fill(even=True), fill(), truth) > 4
+    assert gain(fill(), fill(denoise_first=False), truth) > 4
