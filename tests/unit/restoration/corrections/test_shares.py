@@ -100,6 +100,8 @@ def test_planning_knows_the_canvas_from_the_record(model, canvas, tmp_path, monk
     tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
     acquire(tmp_path / "a.tif", (30, 10, 10), tmp_path / "a.ome.zarr", "a")
     monkeypatch.delattr(Array, "__getitem__")
+    # The warning of unfamiliar noise reads three windows, whatever the size of the volume.
+    monkeypatch.setattr("emdiffuse.restoration.planning.planner.warn_if_noisy", lambda *arguments: None)
     settings = Restoration(dataset="a", model="m", tiling={"tile": 256})
     plan = make_plan(
         tmp_path / "a.ome.zarr", model_folder(own(model)), settings, tmp_path / "out" / "plan.json"
