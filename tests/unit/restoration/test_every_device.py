@@ -178,7 +178,7 @@ def test_volume_is_restored_on_each_device(thin, small_model, tmp_path, usage, s
 @pytest.mark.parametrize("model", ["linear", "emdiffuse-n"])
 @on_each(GTX)
 def test_only_finished_voxels_leave_the_device(specimen, tmp_path, usage, model):
-    """Apart from the covariances of the stack denoiser."""
+    """Apart from the covariances of the stack denoiser, and the powers of the cells for its bound."""
     stack = model != "linear"
     volume = write_volume(tmp_path / "a.ome.zarr", noisy(specimen[:3, :64, :64]), (60, 10, 10))
     sampler = {"steps": 1, "samples": 1, "texture": None, "neighbours" if stack else "even": True}
@@ -189,7 +189,7 @@ def test_only_finished_voxels_leave_the_device(specimen, tmp_path, usage, model)
         results += volumes(plan)
     matrices = [each for each in usage.downloads if each.dtype != torch.uint8]
     assert torch.cat([each for each in usage.downloads if each.dtype == torch.uint8]).shape == plan.shape
-    assert bool(matrices) == stack and all(each.shape[-1] == 36 for each in matrices)
+    assert bool(matrices) == stack and all(each.numel() < 64 * 64 / 10 for each in matrices)
     assert np.abs(results[0].astype(int) - results[1]).max() <= 1
 
 
