@@ -41,7 +41,7 @@ def warn_once(message: str, *values: object, once_for: object = None, stored: bo
     * stored: whether it is stored with the result. It must then begin with its first value, the file.
     """
     text = message % values
-    if stored:
+    if stored and values:
         collect_warning(values[0], text.removeprefix(f"{values[0]}: "), once_for)
     logger.warning("%s", text, extra={"once_for": once_for or text})
 

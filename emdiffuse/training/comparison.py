@@ -1,4 +1,4 @@
-"""Compare a trained model with its starting model, on held-out data that are restored as a user's would be.
+"""Compare a trained model with its starting model, on held-out data that each restores alone.
 
 A *region* is a held-out part of an image or a volume. A *trial* is an input that is made from a region,
 together with the *truth* against which its restoration is scored. A *gain* is a ratio of mean squared errors,

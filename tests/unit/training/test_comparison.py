@@ -15,9 +15,10 @@ from scipy.ndimage import gaussian_filter
 
 import emdiffuse
 from emdiffuse.config import Model, Sampler
+from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
-from emdiffuse.enhance.one_file import Enhancement
+from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.imaging.warping import identity_map, warp
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.inference import RestorationModel
@@ -74,7 +75,7 @@ def test_spread_of_samples_does_not_count_against_their_mean():
 @pytest.mark.parametrize(
     ("task", "thickness"), [("vemdiffuse-i", 0), ("vemdiffuse-i", 1), ("vemdiffuse-a", 1)]
 )
-def test_held_out_slices_are_restored_as_a_user_would(specimen, tmp_path, task, thickness):
+def test_held_out_slices_are_restored_as_by_the_model_alone(specimen, tmp_path, task, thickness):
     """With the shipped model and noisy slices, because its corrections depend on their noise."""
     settings = {"patches": {"size": 32, "validation": 0.4}, "augmentation": {"disturbances": {"noise": 0.06}}}
     model = Model(task=task, datasets=("a",), factor=3, thickness=thickness, **settings)
@@ -87,8 +88,17 @@ def test_held_out_slices_are_restored_as_a_user_would(specimen, tmp_path, task, 
     ours = trial.restore(RestorationModel.load(model_folder("vemdiffuse")), Sampler())
 
     slices, factor = trial.input.array[:, :, :], Fraction(trial.input.voxel_size[0])
-    settings = {"factor": factor, "thickness": trial.input.facts.thickness, "auto_correct": False}
-    theirs = np.asarray(emdiffuse.restore(slices, "vemdiffuse", **settings))
+    settings = Enhancement(
+        model_folder("vemdiffuse"),
+        factor=factor,
+        thickness=trial.input.facts.thickness,
+        reading=Reading(auto_correct=False),
+        align=False,
+        alone=True,
+    )
+    tifffile.imwrite(tmp_path / "slices.tif", slices, photometric="minisblack")
+    enhance(tmp_path / "slices.tif", tmp_path / "theirs.tif", settings)
+    theirs = tifffile.imread(tmp_path / "theirs.tif")
     np.testing.assert_allclose(ours, np.tensordot(trial.weights, theirs[: trial.weights.shape[1]], 1), atol=1)
     errors = [np.std(ours - np.roll(trial.truth, shift, 0)) for shift in (-1, 0, 1)]
     assert np.argmin(errors) == 1

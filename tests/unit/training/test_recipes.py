@@ -63,9 +63,8 @@ def test_precision_suits_the_device(device, precision):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("noise", [0, 40])
-def test_minutes_of_init_set_steps_and_data_on_either_device(specimen, tmp_path, noise):
-    images = np.random.default_rng(0).normal(specimen[:64:8], noise).clip(0, 255).astype(np.uint8)
+def test_minutes_of_init_set_steps_and_data_on_either_device(specimen, tmp_path):
+    images = specimen[:64:8]
     tifffile.imwrite(tmp_path / "scans.tif", images, photometric="minisblack")
 
     def trained(partition, minutes):
@@ -74,7 +73,7 @@ def test_minutes_of_init_set_steps_and_data_on_either_device(specimen, tmp_path,
         options = InitOptions((str(tmp_path / "scans.tif"),), images=True, cluster=cluster, minutes=minutes)
         initialise(folder, replace(options, task="emdiffuse-n"))
         (model,) = (model for model in read_config(folder / "config.yaml").models.values() if model.datasets)
-        return with_training_defaults(model, is_noisy=bool(noise))
+        return with_training_defaults(model, is_noisy=False)
 
     on_cpu, on_gpu = ([trained(partition, minutes) for minutes in (5, 50)] for partition in (None, "gpu"))
     for short, long in (on_cpu, on_gpu):

@@ -241,8 +241,8 @@ def test_view_reports_and_aligns_displaced_slices(specimen, tmp_path, monkeypatc
 
     monkeypatch.setattr("emdiffuse.viewing.browser.wait", interrupted)
     options = ["view", str(tmp_path / "a.tif"), "--model", "vemdiffuse", "--factor", "6"]
-    assert "are not aligned" in CliRunner().invoke(app, options).output
-    assert "11 of 11 slices were moved" in CliRunner().invoke(app, [*options, "--align"]).output
+    assert "are not aligned" in CliRunner().invoke(app, [*options, "--no-align"]).output
+    assert "11 of 11 slices were moved" in CliRunner().invoke(app, options).output
 
 
 def test_busy_port_gives_one_line_error():
