@@ -129,7 +129,7 @@ def test_verdict_on_a_trained_model(figures, words):
 @pytest.mark.parametrize(
     ("result", "words"),
     [
-        (gap_check(displaced=True), "`--instrument`"),
+        (gap_check(displaced=True), "`--align`"),
         (gap_check(-2, -2), "`--model linear`"),
         (gap_check(-0.5, -2), "still beats plain interpolation"),
         (gap_check(-2, -2, model="linear"), "`--model vemdiffuse`"),

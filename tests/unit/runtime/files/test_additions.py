@@ -203,7 +203,7 @@ def test_added_attributes_join_each_kind_of_metadata_without_replacing_ours():
     node("new", ome="new", shared="new")
     save("new/two/.zattrs", {"multiscales": "new"})
     additions.copy_additions(Path("old"), Path("new"), {"0", "two"})
-    assert load("new/zarr.json")["attributes"] == {"ome": "new", "note": "mine", "shared": "new"}
+    assert load("new/zarr.json")["attributes"] == {"ome": "new", "note": "mine", "shared": "old"}
     assert load("new/two/.zattrs") == {"multiscales": "new", "colour": "red"}
     assert files("new") == ["notes.txt", "two/.zattrs", "very/deep/labels/zarr.json", "zarr.json"]
 
