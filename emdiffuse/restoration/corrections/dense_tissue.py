@@ -115,7 +115,7 @@ def erased_tissue(
     scan, restored = _as_measured(scan, restored, scale)
     cells = _cell_powers(scan, restored)
     typical = typical or _typical_cell(cells, slice_cells=cells.loss[0].numel())
-    level = _noise_level(pool_powers(cells.scan) / typical.power)
+    level = _noise_level(cells.scan, typical)
     excess = pool_powers(cells.loss) / (typical.loss * level)
     if is_tight:
         gains = _coarse_fractions(excess, typical).nan_to_num(0)
@@ -147,8 +147,9 @@ def _typical_cell(cells: CellPowers, slice_cells: int) -> TypicalCell:
     is_usable = has_noise(powers[-1].where(_representative_cells(cells), torch.nan))
     powers, losses = (each.where(is_usable, torch.nan).flatten(1) for each in (powers, losses))
     power = powers.nanquantile(0.5, 1)[:, None, None]
-    losses = losses * _noise_level(power[:, 0] / powers)  # as if no cell had less than the typical noise
-    loss = losses.nanquantile(TYPICAL_QUANTILE, 1)[:, None, None]
+    # Dark regions have less noise, so the loss is also taken as if all cells had the typical level.
+    losses = torch.stack([losses, losses * power[-1] / powers[-1]])
+    loss = losses.nanquantile(TYPICAL_QUANTILE, 2).amax(0)[:, None, None]
     colour = loss[1] / loss[3].clamp(min=EPSILON)
     is_coarse = _ramp(colour, CLOUD_COLOURS) - _ramp(colour, ENLARGED_COLOURS)
     doubt = _ramp(loss[0] / power[0], CLOUD_LOSSES) * is_coarse
@@ -180,12 +181,9 @@ def _cell_powers(scan: Tensor, restored: Tensor) -> CellPowers:
     return CellPowers(*torch.stack([band_means(product) for product in products]).cpu())
 
 
-def _noise_level(ratios: Tensor) -> Tensor:
-    """Return how much more a cell may lose than another, as in a noisier tile, given their power ratios.
-
-    The two finest bands must agree, because an alignment weakens the finest unevenly.
-    """
-    level = ratios[-2:].amin(0).clamp(min=1)
+def _noise_level(power: Tensor, typical: TypicalCell) -> Tensor:
+    """Return how much more than the typical cell each may lose, as in a noisier tile of a mosaic."""
+    level = (pool_powers(power) / typical.power)[-1].clamp(min=1)
     return level * level.clamp(*NOISIER_LEVELS) / NOISIER_LEVELS[0]
 
 
