@@ -17,31 +17,46 @@ import typer
 
 from emdiffuse.cli import app
 from emdiffuse.cli.app import STAGES_PANEL
-from emdiffuse.config import json_schema
+from emdiffuse.config import Sampler, json_schema
 from emdiffuse.config.defaults import fine_tuning_defaults
 from emdiffuse.config.reading import Reading
 
 DOCS = Path(__file__).resolve().parent
 PROMISED = DOCS.parent / "tests/compat/promised.txt"
 """The stable Python names, one per line."""
-UNDOCUMENTED = {
-    "emdiffuse.__version__": "The version, as text.",
-    "emdiffuse.cli.app": "The command line, as a Typer application.",
-}
+UNDOCUMENTED = {"emdiffuse.cli.app": "The command line, as a Typer application."}
 """Descriptions of those that cannot have a docstring."""
-SECTIONS_FOR_DEVELOPERS = (
-    "disturbances",
-    "noise",
+ADVANCED_SECTIONS = {
+    "raw",
+    "keep_every",
+    "degrade",
     "patches",
     "augmentation",
-    "scan_noise",
     "network",
-    "mean",
+    "training",
     "tiling",
+    "calibration",
+}
+"""Sections whose keys, and those of their subsections, are only listed; `emdiffuse schema` explains them."""
+NEEDED_KEYS = {"models.NAME.training": ("steps", "minutes", "init_from")}
+"""The keys of advanced sections that get a table all the same."""
+ADVANCED_KEYS = {
+    "": ("format_version",),
+    "datasets.NAME.alignment": ("weights", "least_correlation"),
+    "models.NAME": ("plugins",),
+    "restorations": ("reliable", "second_scan"),
+    "restorations.sampler": ("name", "even"),
+}
+"""The keys of other sections that are only listed."""
+ADVANCED_HEADING = "Advanced keys"
+ADVANCED_INTRODUCTION = (
+    "Few projects need these keys, which `emdiffuse schema` explains. A project replaces some of their "
+    "defaults: it sets `fit: true` and `optimizer: muon`, and fine-tunes on smaller patches and batches."
 )
-"""Sections whose keys are only listed; `emdiffuse schema` explains them."""
-PROJECT_DEFAULTS = {"float32": "`auto`", "equal_brightness": "`true`", "optimizer": "`muon`"}
+PROJECT_DEFAULTS = {"float32": "`auto`", "equal_brightness": "`true`"}
 """Defaults that a project gives in place of those of the schema."""
+MAIN_COMMANDS = ("enhance", "check", "init", "export")
+"""The commands whose options are explained; the others get one line each."""
 MARK = "<!-- The rest of this page is written by `python docs/generate.py`. -->\n"
 
 
@@ -56,24 +71,40 @@ def configuration() -> str:
     schema = json_schema()
     paths = {"": ""}
     _locate_sections(schema, schema["$defs"], "", paths)
-    lines = []
+    lines, advanced = [], []
     for name, path in paths.items():
         section = schema["$defs"].get(name, schema)
-        level = "###" if "." in path.replace(".NAME", "") else "##"
-        lines += ["", f"{level} `{path}`" if path else "## Top level", ""]
-        if path.rpartition(".")[2] in SECTIONS_FOR_DEVELOPERS:
-            lines.append(", ".join(f"`{key}`" for key in section["properties"]))
-        else:
-            lines += _table_of_keys(name, section, paths)
-    return "\n".join(lines) + "\n"
+        keys = _explained_keys(path, section["properties"])
+        if keys:
+            level = "###" if "." in path.replace(".NAME", "") else "##"
+            lines += ["", f"{level} `{path}`" if path else "## Top level", ""]
+            lines += _table_of_keys(name, section, keys, paths)
+        if others := [f"`{key}`" for key in section["properties"] if key not in keys]:
+            owner = f"`{path}`" if path else "top level"
+            advanced.append(f"- {owner}: {', '.join(others)}")
+    return "\n".join([*lines, "", f"## {ADVANCED_HEADING}", "", ADVANCED_INTRODUCTION, "", *advanced]) + "\n"
 
 
-def _table_of_keys(name: str, section: dict[str, Any], paths: dict[str, str]) -> Iterator[str]:
-    """Yield the rows of a section, with the defaults that a project gives."""
+def _is_advanced(path: str) -> bool:
+    return not ADVANCED_SECTIONS.isdisjoint(path.split("."))
+
+
+def _explained_keys(path: str, keys: Iterable[str]) -> list[str]:
+    """Return the keys of a section that get a row in its table."""
+    if _is_advanced(path):
+        return list(NEEDED_KEYS.get(path, ()))
+    return [key for key in keys if key not in ADVANCED_KEYS.get(path, ())]
+
+
+def _table_of_keys(
+    name: str, section: dict[str, Any], keys: Iterable[str], paths: dict[str, str]
+) -> Iterator[str]:
+    """Yield the rows for some keys of a section, with the defaults that a project gives."""
     yield from ("| key | type | default | meaning |", "| --- | --- | --- | --- |")
     fine_tuning = fine_tuning_defaults("emdiffuse-n").get(name.lower(), {})
     inherited = Reading.model_fields if name == "Dataset" else ()  # less important than `source`
-    for key, value in sorted(section["properties"].items(), key=lambda item: item[0] in inherited):
+    for key in sorted(keys, key=lambda key: key in inherited):
+        value = section["properties"][key]
         default = "required" if key in section.get("required", ()) else _default(value)
         tuned = _default({"default": fine_tuning.get(key)})
         if key in PROJECT_DEFAULTS:
@@ -103,9 +134,9 @@ def _locate_sections(schema: Any, definitions: dict[str, Any], path: str, paths:
 def _type(schema: dict[str, Any], paths: dict[str, str]) -> str:
     """Return the type of a key in words; a section links to its table."""
     if "$ref" in schema:
-        name = schema["$ref"].rsplit("/", 1)[1]
-        anchor = re.sub(r"\W", "", paths[name]).lower()
-        return f"[section](#{anchor})"
+        path = paths[schema["$ref"].rsplit("/", 1)[1]]
+        has_table = not _is_advanced(path) or path in NEEDED_KEYS
+        return f"[section](#{_anchor(path if has_table else ADVANCED_HEADING)})"
     if "anyOf" in schema or "oneOf" in schema:
         kinds = [
             _type(option, paths)
@@ -129,6 +160,10 @@ def _type(schema: dict[str, Any], paths: dict[str, str]) -> str:
     return words.get(schema.get("type", ""), "any")
 
 
+def _anchor(heading: str) -> str:
+    return re.sub(r"[^\w ]", "", heading).lower().replace(" ", "-")
+
+
 def _default(schema: dict[str, Any]) -> str:
     default = schema.get("default")
     if default is None or isinstance(default, dict):
@@ -141,71 +176,58 @@ def _table_text(text: str) -> str:
 
 
 def commands() -> str:
-    """Return the help of the users' commands, then their advanced options, then the workflow's stages."""
+    """Return the help of the main commands, their advanced options, and a list of the other commands."""
     leaves = dict(_leaves("", typer.main.get_command(app)))
-    stages = [name for name, command in leaves.items() if command.rich_help_panel == STAGES_PANEL]
-    lines = ["", "## Commands for users"]
-    explained: dict[str, str] = {}
+    lines = []
+    explained: set[str] = set()
     panels: dict[str, dict[str, Any]] = {}
-    listed_by: dict[str, tuple[str, list[Any]]] = {}
-    for name, command in leaves.items():
-        if name in stages:
-            continue
-        parameters = _documented(command)
+    for name in MAIN_COMMANDS:
+        command = leaves.pop(name)
         help_text = "\n\n".join(filter(None, [command.help, command.epilog]))
-        lines += ["", f"### {name}", "", *_paragraphs(help_text), f"`emdiffuse {_usage(name, command)}`"]
-        lines += _basic_options(name, [p for p in parameters if not p.rich_help_panel], explained)
-        for panel in dict.fromkeys(p.rich_help_panel for p in parameters if p.rich_help_panel):
-            members = [p for p in parameters if p.rich_help_panel == panel]
-            first, listed = listed_by.setdefault(panel, (name, members))
-            names = _names(members) if first == name else _compared(members, listed, first)
-            lines += ["", f"[{panel}](#{panel.lower().replace(' ', '-')}): {names}."]
-            for parameter in members:
-                panels.setdefault(panel, {}).setdefault(parameter.name, parameter)
+        lines += ["", f"## {name}", "", *_paragraphs(help_text), f"`emdiffuse {_usage(name, command)}`"]
+        parameters = _documented(command)
+        basic = [p for p in parameters if not p.rich_help_panel]
+        shared = [p for p in basic if _option_row(p) in explained]
+        lines += _options_table(_option_row(p) for p in basic if p not in shared)
+        if shared:
+            lines += ["", f"It also takes {_names(shared)}."]
+        explained |= set(map(_option_row, basic))
+        for parameter in parameters:
+            if parameter.rich_help_panel:
+                panels.setdefault(parameter.rich_help_panel, {}).setdefault(parameter.name, parameter)
     for panel, options in panels.items():
         lines += ["", f"## {panel}", *_advanced_options(list(options.values()))]
-    return "\n".join([*lines, *_stages(stages)]) + "\n"
-
-
-def _basic_options(name: str, parameters: list[Any], explained: dict[str, str]) -> list[str]:
-    """Return the table of a command's options, and links for those that an earlier command `explained`."""
-    by_command: dict[str, list[Any]] = {}
-    for parameter in parameters:
-        is_option = parameter.param_type_name == "option"
-        first = explained.setdefault(_option_row(parameter), name) if is_option else name
-        by_command.setdefault(first, []).append(parameter)
-    lines = _options_table(map(_option_row, by_command.pop(name, [])))
-    for first, shared in by_command.items():
-        lines += ["", f"As for [{first}](#{first}): {_names(shared)}."]
-    return lines
-
-
-def _compared(options: list[Any], listed: list[Any], command: str) -> str:
-    """Name some options, or how they differ from those `listed` for another command if that is shorter."""
-    missing = [p for p in listed if p.opts[0] not in {option.opts[0] for option in options}]
-    if len(missing) >= len(options) or len(options) + len(missing) != len(listed):
-        return _names(options)
-    return f"as for [{command}](#{command})" + (f", except {_names(missing)}" if missing else "")
+    return "\n".join([*lines, *_other_commands(leaves)]) + "\n"
 
 
 def _advanced_options(options: list[Any]) -> list[str]:
-    """Return a table of options, and a link for those that the keys of a dataset explain already."""
+    """Return a table of options, and a link for those that the configuration's keys explain already."""
     descriptions = {field.description for field in Reading.model_fields.values()}
-    keys = [option for option in options if option.help in descriptions]
-    lines = _options_table(_option_row(option) for option in options if option not in keys)
-    if keys:
-        lines += [
-            "",
-            f"These work like the [keys of a dataset](configuration.md#datasetsname): {_names(keys)}.",
-        ]
+    links = {
+        "[keys of a dataset](configuration.md#datasetsname)": [p for p in options if p.help in descriptions],
+        "[keys of the sampler](configuration.md#restorationssampler)": [
+            p
+            for p in options
+            if p.name in Sampler.model_fields and p.name != "uncertainty"  # names a file
+        ],
+    }
+    linked = [option for keys in links.values() for option in keys]
+    lines = _options_table(_option_row(option) for option in options if option not in linked)
+    for link, keys in links.items():
+        if keys:
+            lines += ["", f"These work like the {link}: {_names(keys)}."]
     return lines
 
 
-def _stages(names: Iterable[str]) -> list[str]:
-    """Return the names of the stages."""
-    listed = ", ".join(f"`{name}`" for name in names)
-    text = f"Snakemake runs these commands for you, and `--help` explains each: {listed}."
-    return ["", "## Stages of the workflow", "", text]
+def _other_commands(leaves: dict[str, Any]) -> list[str]:
+    """Return the first paragraph of each command's help, and only the names of the workflow's stages."""
+    stages = [name for name, command in leaves.items() if command.rich_help_panel == STAGES_PANEL]
+    lines = ["", "## Other commands", ""]
+    for name, command in leaves.items():
+        if name not in stages:
+            lines.append(f"- `{name}`: {_table_text(next(_paragraphs(command.help)))}")
+    listed = ", ".join(f"`{name}`" for name in stages)
+    return [*lines, "", f"Snakemake runs the stages of the workflow for you: {listed}."]
 
 
 def _documented(command: Any) -> list[Any]:
@@ -290,11 +312,6 @@ def _function(name: str) -> Iterator[str]:
         yield f"| {' | '.join(map(_table_text, cells))} |"
     if docstring.returns:
         yield from ("", f"**Returns** `{docstring.returns.type_name}`. {docstring.returns.description or ''}")
-    examples = [
-        text for example in docstring.examples for text in (example.snippet, example.description) if text
-    ]
-    if examples:
-        yield from ("", "```pycon", *examples, "```")
 
 
 if __name__ == "__main__":

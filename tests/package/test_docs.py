@@ -1,6 +1,5 @@
 """The documentation: it builds without broken links, and its examples are run."""
 
-import doctest
 import logging
 import os
 import re
@@ -101,8 +100,6 @@ def test_examples_of_each_page_run(page, workspace, models, commands):
                 run(words, models, commands)
         elif block.language == "python":
             compile(block.text, page, "exec")
-        elif block.language == "pycon":  # copied from a docstring, whose own test runs it
-            assert doctest.DocTestParser().get_examples(block.text)
         elif block.language in ("bash", "console"):
             assert block.language == "bash" or "$ " in block.text, "without prompts it renders as output"
             assert {words[0] for words in block.commands} <= SHOWN
