@@ -115,7 +115,10 @@ def erased_tissue(
     scan, restored = _as_measured(scan, restored, scale)
     cells = _cell_powers(scan, restored)
     typical = typical or _typical_cell(cells, slice_cells=cells.loss[0].numel())
-    level = _noise_level(cells.scan, typical)
+    # A noisier tile of a mosaic may lose more. An alignment weakens the finest band unevenly, so the next one
+    # must confirm that, unless the scan is so coarse that this band shows its vesicles.
+    fine, finest = (pool_powers(cells.scan) / typical.power)[-2:].clamp(min=1)
+    level = _noise_level(finest if is_tight else finest.minimum(_noise_level(fine)))
     excess = pool_powers(cells.loss) / (typical.loss * level)
     if is_tight:
         gains = _coarse_fractions(excess, typical).nan_to_num(0)
@@ -148,7 +151,7 @@ def _typical_cell(cells: CellPowers, slice_cells: int) -> TypicalCell:
     powers, losses = (each.where(is_usable, torch.nan).flatten(1) for each in (powers, losses))
     power = powers.nanquantile(0.5, 1)[:, None, None]
     # Dark regions have less noise, so the loss is also taken as if all cells had the typical level.
-    losses = torch.stack([losses, losses * power[-1] / powers[-1]])
+    losses = torch.stack([losses, losses * _noise_level(power[-1] / powers[-1])])
     loss = losses.nanquantile(TYPICAL_QUANTILE, 2).amax(0)[:, None, None]
     colour = loss[1] / loss[3].clamp(min=EPSILON)
     is_coarse = _ramp(colour, CLOUD_COLOURS) - _ramp(colour, ENLARGED_COLOURS)
@@ -181,10 +184,9 @@ def _cell_powers(scan: Tensor, restored: Tensor) -> CellPowers:
     return CellPowers(*torch.stack([band_means(product) for product in products]).cpu())
 
 
-def _noise_level(power: Tensor, typical: TypicalCell) -> Tensor:
-    """Return how much more than the typical cell each may lose, as in a noisier tile of a mosaic."""
-    level = (pool_powers(power) / typical.power)[-1].clamp(min=1)
-    return level * level.clamp(*NOISIER_LEVELS) / NOISIER_LEVELS[0]
+def _noise_level(ratio: Tensor) -> Tensor:
+    """Return how much more a cell may lose than another, given the ratio of their powers in a fine band."""
+    return ratio * ratio.clamp(*NOISIER_LEVELS) / NOISIER_LEVELS[0]
 
 
 def _returned_fractions(excess: Tensor) -> Tensor:

@@ -7,6 +7,7 @@ from scipy.ndimage import gaussian_filter, rotate, zoom
 
 import emdiffuse
 from emdiffuse.imaging.resampling import block_means, enlarge
+from emdiffuse.imaging.warping import resample
 from emdiffuse.restoration.corrections.dense_tissue import erased_tissue
 
 SHAPE = (96, 256)
@@ -74,6 +75,18 @@ def test_specimen_on_a_blank_ground_keeps_its_granules_and_loses_its_noise(left)
     assert result[:, 144:].std() < 0.1
 
 
+def test_granules_are_kept_where_an_alignment_has_smoothed_the_noise_less():
+    random, shape = np.random.default_rng(0), (96, 512)
+    granules = np.zeros(shape)
+    granules[FIELD] = 1.6 * grain(random, (96, 96), 1.2)
+    tissue = 3 * np.tanh(3 * grain(random, shape, 4))
+    positions = np.indices(shape, np.float32)
+    positions[..., 96:] += 0.5  # only the granules move by whole pixels
+    images = np.float32([tissue + granules + grain(random, shape, 0.5), tissue])
+    aligned = [resample(image, positions) for image in images]
+    assert kept(returned(*aligned), granules) > 0.7
+
+
 @pytest.mark.parametrize("sigma", [0, 0.2, 0.4, 0.8])
 @pytest.mark.parametrize("raggedness", [0, 40])
 def test_ground_with_another_noise_does_not_bring_that_of_the_specimen_back(sigma, raggedness):
@@ -120,6 +133,14 @@ TISSUE = 3 * np.tanh(3 * grain(np.random.default_rng(2), (192, 192), 4))
 def test_noise_is_not_put_back(kind):
     noise = noises()[kind]
     tissue = TISSUE * (noise != 0)
+    assert np.mean(returned(tissue + noise, tissue) ** 2) <= 0.005 * np.mean(noise**2)
+
+
+@pytest.mark.parametrize("start", [64, 80, 128])
+def test_noise_is_not_put_back_whatever_part_of_a_slice_is_noisier(start):
+    random = np.random.default_rng(0)
+    tissue = TISSUE + 0.5 * grain(random, TISSUE.shape, 0)  # its texture hides some of the difference
+    noise = grain(random, TISSUE.shape, 0.6) * np.where(np.arange(192) < start, 1, 2)
     assert np.mean(returned(tissue + noise, tissue) ** 2) <= 0.005 * np.mean(noise**2)
 
 
