@@ -14,7 +14,6 @@ from emdiffuse.config.shipped import (
     RetiredModel,
     model_folder,
     model_ref,
-    retired_model_named,
     retired_models,
     shipped_name,
 )
@@ -26,7 +25,7 @@ from emdiffuse.models.description import (
     network_provenance,
     read_description,
 )
-from emdiffuse.runtime.errors import ModelError, StoreError
+from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.provenance import Provenance, digest, metadata_file, read_raw_metadata
 
 LAST_STANDALONE_VERSIONS = {"emdiffuse-n": 6, "emdiffuse-r": 3, "vemdiffuse": 4}
@@ -50,14 +49,6 @@ def retired_model_of(link: Provenance) -> RetiredModel | None:
 def retired_model_in(folder: Path) -> RetiredModel | None:
     """Return the retired version of which a folder holds a copy, even one that has lost its weights."""
     return retired_model_of(network_provenance(read_description(folder)))
-
-
-def is_retired(weights: str) -> bool:
-    """Return whether a name or a path means a retired version, or a copy of one."""
-    try:
-        return bool(retired_model_named(weights) or retired_model_in(model_folder(weights)))
-    except ModelError:  # a checkpoint, or a damaged model
-        return False
 
 
 def require_not_retired(folder: Path) -> None:

@@ -73,7 +73,7 @@ def locate_tissue(mask: Source, volume: Placement) -> CoordinateMap:
 
 
 def tissue_provenances(path_or_array: Any) -> tuple[Provenance, Provenance]:
-    """Return the provenance of a mask, first without and then with its placement; see `needs_placement`."""
+    """Return the provenance of a mask, first without and then with its placement; see `_needs_placement`."""
     mask = open_tissue_mask(path_or_array)
     checksum = hashlib.sha256()
     for _, values in _read_blocks(mask):
@@ -81,15 +81,11 @@ def tissue_provenances(path_or_array: Any) -> tuple[Provenance, Provenance]:
     return _provenances(mask, checksum.hexdigest())
 
 
-def needs_placement(path_or_array: Any, volume: Placement) -> bool:
+def _needs_placement(mapping: CoordinateMap) -> bool:
     """Return whether a mask's placement belongs in its provenance.
 
     It does unless the mask simply covers the same region as the volume.
     """
-    return _needs_placement(locate_tissue(open_tissue_mask(path_or_array), volume))
-
-
-def _needs_placement(mapping: CoordinateMap) -> bool:
     # A `rounded` mapping ends with one move that only resizes. Any other move changes the region.
     resizing_moves = 1 if mapping.rounded else 0
     return len(mapping.moves) > resizing_moves

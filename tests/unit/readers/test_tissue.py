@@ -104,7 +104,6 @@ def test_placement_is_part_of_the_provenance_only_if_the_regions_differ():
     provenances = tissue_provenances(drawn)
     assert provenances[0] not in (provenances[1], tissue_provenances(drawn[::-1])[0])
     for volume, needed in ((whole, False), (finer, False), (cropped, True)):
-        assert tissue.needs_placement(drawn, volume) == needed
         assert tissue.read_tissue_mask(drawn, volume).made == provenances[needed]
 
 
