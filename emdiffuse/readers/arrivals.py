@@ -35,11 +35,8 @@ _last_file: ContextVar[Path | None] = ContextVar("last_file", default=None)
 @contextmanager
 def stacks_ending_at(last: Path | str | None) -> Iterator[None]:
     """Ignore the files of a stack after the given one, so that several jobs see the same slices."""
-    token = _last_file.set(Path(last) if last else None)
-    try:
+    with _last_file.set(Path(last) if last else None):
         yield
-    finally:
-        _last_file.reset(token)
 
 
 def arrived_files(source: str, files: list[Path], reading: Reading) -> list[Path]:

@@ -6,7 +6,7 @@ drops the remedies that miss the goal, and adds the whole corrected command.
 """
 
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -70,23 +70,18 @@ def current_call() -> Call | None:
     return _CALL.get()
 
 
-def advising(call: Call | None) -> AbstractContextManager[None]:
+@contextmanager
+def advising(call: Call | None) -> Iterator[None]:
     """Word the remedies within a block for a call."""
-    return _set_within(_CALL, call)
-
-
-def opening(source: str) -> AbstractContextManager[None]:
-    """Declare that the remedies within a block are about one source."""
-    return _set_within(_OPENED_SOURCE, source)
+    with _CALL.set(call):
+        yield
 
 
 @contextmanager
-def _set_within(variable: ContextVar[Any], value: Any) -> Iterator[None]:
-    token = variable.set(value)
-    try:
+def opening(source: str) -> Iterator[None]:
+    """Declare that the remedies within a block are about one source."""
+    with _OPENED_SOURCE.set(source):
         yield
-    finally:
-        variable.reset(token)
 
 
 def advise(*remedies: Remedy) -> str:

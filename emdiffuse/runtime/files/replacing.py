@@ -101,11 +101,8 @@ class Replacement:
 @contextmanager
 def overwrite_option(is_allowed: bool) -> Iterator[None]:
     """Run a command that has the option ``--overwrite``. If that was given, it also holds in inner blocks."""
-    token = _overwrite.set(is_allowed or may_overwrite())
-    try:
+    with _overwrite.set(is_allowed or may_overwrite()):
         yield
-    finally:
-        _overwrite.reset(token)
 
 
 def may_overwrite() -> bool:
