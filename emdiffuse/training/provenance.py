@@ -78,12 +78,17 @@ def training_provenance(
         settings["examples"] = {kind: [weights.get(n, 0) for n in model.datasets] for kind, weights in kinds}
         settings["examples"] |= model.examples.model_dump(include={"teacher"})
     starts = [] if start_name is None else [start or model_provenance(model_folder(start_name))]
+    code = [raw_file_provenance(Path(file)) for file in code_of(model)]
+    return stage_provenance("train", name, settings, patches, *starts, *code)
+
+
+def code_of(model: Model) -> tuple[str, ...]:
+    """Return the files of the plug-ins that train a model."""
     installed = [
         NETWORKS.installed_file(model.network.architecture),
         LOSSES.installed_file(model.training.loss),
     ]
-    code = [raw_file_provenance(Path(file)) for file in (*model.plugins, *installed) if file]
-    return stage_provenance("train", name, settings, patches, *starts, *code)
+    return tuple(str(file) for file in (*model.plugins, *installed) if file)
 
 
 def training_identity(provenance: Provenance) -> str:

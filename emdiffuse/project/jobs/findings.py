@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.config import Config, Model, layout
-from emdiffuse.config.registry import LOSSES, NETWORKS
 from emdiffuse.config.shipped import is_shipped_name, model_folder, name_or_successor, shipped_name
 from emdiffuse.decision.in_project import ProjectRequest
 from emdiffuse.decision.record import read_decision
@@ -57,15 +56,6 @@ def _links(key: str, value: Any) -> list[Provenance | None]:
                 return []
             source = model_folder(value)
             return [model_provenance(source) if source.is_dir() else raw_file_provenance(source)]
-
-
-def code_of(model: Model) -> tuple[str, ...]:
-    """Return the files of the plug-ins that train a model."""
-    installed = [
-        NETWORKS.installed_file(model.network.architecture),
-        LOSSES.installed_file(model.training.loss),
-    ]
-    return tuple(str(file) for file in (*model.plugins, *installed) if file)
 
 
 def lost_file(store: Path) -> str | None:

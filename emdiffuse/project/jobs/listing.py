@@ -11,6 +11,7 @@ from emdiffuse.evaluation.provenance import needs_check, needs_excerpt
 from emdiffuse.models.backups import MODEL_FILES, backup_folder
 from emdiffuse.models.retired import retired_models_behind
 from emdiffuse.project.completion import Project
+from emdiffuse.project.estimation.costs import conversion_kind
 from emdiffuse.project.export_names import pretrained_labels
 from emdiffuse.project.jobs import findings, keys
 from emdiffuse.project.jobs.begun_trainings import with_begun_trainings
@@ -19,9 +20,7 @@ from emdiffuse.project.patch_settings import model_with_patch_settings
 from emdiffuse.project.running.data.keeping import RawData
 from emdiffuse.project.running.data.remaking import StoreDependencies
 from emdiffuse.restoration.planning.plan import marker_file
-from emdiffuse.runtime.files.manifest import Manifest, describe_loss
-from emdiffuse.stores.metadata import is_finished
-from emdiffuse.training.provenance import UNFINISHED_MARKER
+from emdiffuse.training.provenance import UNFINISHED_MARKER, code_of
 from emdiffuse.writers.export_record import planned_export
 
 
@@ -173,7 +172,7 @@ class _Stages:
             ]
             command += _words("--", self._acquired(origin), name, acquired)
         return converting(
-            "keep_every" if thinning else "degrade",
+            conversion_kind(dataset),
             command=command,
             needs=[self._converter(origin)],
             parts={"convert": _shared(command)},
@@ -220,7 +219,7 @@ class _Stages:
                 layout.training_run(self.run, name) / UNFINISHED_MARKER,
             ],
             limits=keys.TRAINING_LIMITS,
-            files=self._files(None, init_from=None if entry else start, plugins=findings.code_of(model)),
+            files=self._files(None, init_from=None if entry else start, plugins=code_of(model)),
             needs=[patches.id, *starts],
             renews=[patches.id, *([] if is_pinned else starts)],
             damage=partial(findings.unfinished_training, folder),
@@ -473,9 +472,9 @@ class _Stages:
     def _repairable_loss(self, *records: Path) -> str | None:
         """Return which file an intermediate store has lost, if that store can be made again."""
         for store in (record.parent for record in records):
-            lost = Manifest(store).missing() if is_finished(store) else None
+            lost = findings.lost_file(store)
             if lost and not self._remaking.obstacle(store):
-                return describe_loss(lost)
+                return lost
         return None
 
     @cached_property
@@ -484,10 +483,7 @@ class _Stages:
         return StoreDependencies(self.project, self.results.parent, decode=False)
 
     def _converter(self, name: str) -> str:
-        dataset = self.project.datasets[name]
-        if dataset.keep_every:
-            return f"keep_every/{name}"
-        return f"degrade/{name}" if dataset.degrade else f"acquire/{name}"
+        return f"{conversion_kind(self.project.datasets[name])}/{name}"
 
     def _maker(self, model: str) -> str:
         return f"import_weights/{model}" if self.project.models[model].weights else f"train/{model}"
