@@ -47,14 +47,19 @@ from emdiffuse.patches.origins import (
     OriginGrid,
     Patch,
     PatchOrigin,
-    VolumeSource,
+    PatchSource,
     padding_mask,
     split_bounds,
     tissue_range,
     validation_fraction,
     voxel_flaws,
 )
+from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores.facts import VolumeMetadata
+from emdiffuse.stores.intensity import network_input
+from emdiffuse.stores.tissue import masked_provenance
+from emdiffuse.stores.volume import open_volume
 
 FIRST_GAP_FRACTION = 0.15
 """Fraction of the gaps of thick slices that are cut as the first gap of a volume."""
@@ -68,18 +73,25 @@ MAX_GAP_NARROWING = 0.8
 """A rotated block gets a fractional slice spacing, up to this many pixels less than its whole factor."""
 
 
-class GapSource(VolumeSource):
+class GapSource(PatchSource):
     """A volume from which gaps are cut; see the module.
 
     * stretch: the anisotropy factor; 1 for an isotropic volume.
     * rows_per_slice: rows of a lateral plane per slice of the volume.
 
-    It inherits the user's settings (`model`), the side of a patch (`size`), the opened `volume` with its
-    `shape` and its metadata (`facts`), and whether a part is held out for validation (`validated`).
+    It inherits the user's settings (`model`), the side of a patch (`size`), and whether a part is held out
+    for validation (`validated`).
     """
 
+    facts: VolumeMetadata
+
     def __init__(self, path: Path, model: Model, validated: bool = True, tissue_mask: Any = None) -> None:
-        super().__init__(path, model, validated, tissue_mask)
+        super().__init__(path, model, validated)
+        self.volume = with_tissue_mask(open_volume(path), tissue_mask)
+        self.facts = self.volume.facts
+        self.shape = self.volume.array.shape
+        self.pixel = self.volume.voxel_size[2]
+        self.made = masked_provenance(self.volume.made, self.volume.tissue_provenance)
         depth = self.shape[0]
         self._missing = np.isin(np.arange(depth), self.facts.missing)
         z, y, x = self.volume.voxel_size
@@ -250,6 +262,12 @@ class GapSource(VolumeSource):
 
     def _overlaps_missing(self, start: int, stop: int) -> bool:
         return bool(self._missing[start:stop].any())
+
+    def _read(self, box: Box) -> NDArray[np.float32]:
+        """Return the voxels of a box, scaled as the network sees them."""
+        scaling = self.volume.intensity.at(range(box[0].start, box[0].stop))
+        values = self.volume.array[box]
+        return self._to_model_range(network_input(values, scaling), scaling, values.dtype)
 
     def flaws(self, origin: PatchOrigin, box: Box) -> NDArray[np.uint8]:
         """Mark the voxels of a box that are padding, or outside the tissue mask."""

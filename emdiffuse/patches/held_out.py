@@ -58,7 +58,7 @@ class HeldOutRegion:
 
 
 def read_regions(store: Path) -> list[HeldOutRegion]:
-    """Return the regions of a patch store; there are none for single noisy images, or in older stores."""
+    """Return the regions of a patch store; older stores have none."""
     return [
         HeldOutRegion(
             open_volume(group / "truth"), _open_if_exists(group / "input"), _open_if_exists(group / "slices")

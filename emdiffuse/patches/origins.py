@@ -24,12 +24,10 @@ from numpy.typing import NDArray
 from emdiffuse.config import Model
 from emdiffuse.core.boxes import Box, expand, relative_to, shape_of
 from emdiffuse.imaging.fill import MIN_RUN_LENGTH, fill_mask
-from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.stores.facts import PairsMetadata, VolumeMetadata
-from emdiffuse.stores.intensity import IntensityScaling, network_input, to_network_units, to_published_range
+from emdiffuse.stores.intensity import IntensityScaling, to_network_units, to_published_range
 from emdiffuse.stores.provenance import Provenance
-from emdiffuse.stores.tissue import masked_provenance
-from emdiffuse.stores.volume import Volume, open_volume
+from emdiffuse.stores.volume import Volume
 
 # The values of a patch's `split`.
 TRAINING = 0
@@ -242,27 +240,6 @@ class PatchSource(ABC):
             return unit
         gain, offset = to_published_range(scaling, dtype)
         return np.asarray(unit * gain + offset)
-
-
-class VolumeSource(PatchSource):
-    """A source whose dataset is a volume or a stack of images."""
-
-    facts: VolumeMetadata
-
-    def __init__(self, path: Path, model: Model, validated: bool = True, tissue_mask: Any = None) -> None:
-        super().__init__(path, model, validated)
-        volume = with_tissue_mask(open_volume(path), tissue_mask)
-        self.volume = volume
-        self.facts = volume.facts
-        self.shape = volume.array.shape
-        self.pixel = volume.voxel_size[2]
-        self.made = masked_provenance(volume.made, volume.tissue_provenance)
-
-    def _read(self, box: Box) -> NDArray[np.float32]:
-        """Return the voxels of a box, scaled as the network sees them."""
-        scaling = self.volume.intensity.at(range(box[0].start, box[0].stop))
-        values = self.volume.array[box]
-        return self._to_model_range(network_input(values, scaling), scaling, values.dtype)
 
 
 def _running_sums(values: NDArray[Any], length: int, axis: int) -> NDArray[np.int32]:

@@ -397,8 +397,7 @@ def _is_specialised(model: Model) -> bool:
 
 def _input_noise(patches: PatchStore) -> list[list[float]] | None:
     """Return the 10th and 90th percentile of the training inputs' noise along y, and those along x."""
-    middle_channel = patches.condition.shape[1] // 2
-    ratios = directional_noise_ratios(image[0] for image in _training_inputs(patches, middle_channel))
+    ratios = directional_noise_ratios(image[0] for image in _training_inputs(patches, channel=0))
     return np.quantile(ratios, (0.1, 0.9), axis=0).T.round(4).tolist() if len(ratios) else None
 
 

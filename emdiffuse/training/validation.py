@@ -8,9 +8,9 @@ Conventions
 * Our own (*native*) network is validated by its posterior mean, which takes one evaluation. The *published*
   network of the EMDiffuse paper can only sample. It draws two samples, of fewer patches, and is judged by
   their `crps`, because the PSNR of a sample favours blur.
-* Without clean images there is no PSNR against a truth: instead the mean squared error against hidden noisy
-  pixels, or against the second scan, is measured (`validation_loss`, `plain_loss`). Both include the noise
-  variance, which no model can remove; they compare models on the same pixels.
+* Without clean images there is no PSNR against a truth: instead the mean squared error against the second
+  scan is measured (`validation_loss`, `plain_loss`). Both include the noise variance, which no model can
+  remove; they compare models on the same pixels.
 * Metrics refer to [-1, 1], a range of 2. Images are uint8, with -1 black and 1 white.
 """
 
