@@ -10,6 +10,7 @@ from typing import Any
 
 from emdiffuse.config.entries import Entries
 from emdiffuse.config.models import Model
+from emdiffuse.config.registry import PRETRAINING, import_plugins, plugin_files
 from emdiffuse.config.restorations import Restoration
 from emdiffuse.runtime.errors import ConfigError
 
@@ -61,6 +62,17 @@ def refuse_removed_keys(entry: Model | Restoration, name: str) -> None:
     for key in _dotted_keys(entry.model_dump(exclude_defaults=True)):
         if key in REFUSED_KEYS:
             raise removed_key_error(key, name, note)
+
+
+def require_pretraining(model: Model, name: str) -> None:
+    """Refuse the keys of our own pretraining, unless its plug-in is there."""
+    import_plugins([*model.plugins, *plugin_files()])
+    for key, value in (("examples", model.examples), ("augmentation.denoiser", model.augmentation.denoiser)):
+        if value and not PRETRAINING.is_available(key):
+            raise ConfigError(
+                f"{name}: `{key}` needs a plug-in; add the file pretraining/plugin.py of emdiffuse's "
+                f"repository to the model's `plugins`{STOPPED_TRAINING}"
+            )
 
 
 def removed_key_error(key: str, subject: object, note: str = "") -> ConfigError:

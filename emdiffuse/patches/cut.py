@@ -20,8 +20,8 @@ Conventions
   part (`held_out`).
 * A patch whose standard deviation is below `origins.MIN_PATCH_STD` is blank, and is discarded, as is one that
   reaches into padding or beyond a tissue mask.
-* Gaps that are simulated during training (`pretraining.examples`) need whole cubes of a volume. Those of
-  dataset n are in the array ``blocks_n``.
+* Gaps that are simulated during training (`pretraining.examples`) need whole cubes of a volume. The
+  plug-in for that key adds them to the store.
 * The store may also hold blocks of real, thick `sections`.
 """
 
@@ -36,7 +36,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Model
-from emdiffuse.config.removed_keys import SINGLE_SCANS, STOPPED_TRAINING, refuse_removed_keys
+from emdiffuse.config.registry import PRETRAINING
+from emdiffuse.config.removed_keys import (
+    SINGLE_SCANS,
+    STOPPED_TRAINING,
+    refuse_removed_keys,
+    require_pretraining,
+)
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.patches.blocks import Blocks, write_blocks
 from emdiffuse.patches.earlier_stores import patches_as_blocks
@@ -122,6 +128,8 @@ def cut_patches(
         names=lambda: {"datasets": list(model.datasets), "sources": sources_as_json(training_files)},
     ):
         return
+    if datasets_with_blocks(model):
+        require_pretraining(model, str(out))
     stacks = [
         with_tissue_mask(open_volume(local_path(path)), (tissue_masks or {}).get(name))
         for name, path in (sections or {}).items()
@@ -135,7 +143,8 @@ def cut_patches(
         lateral = _describe_lateral_planes(restored) if restored else None
         _write_patches(temporary, sources, fixed_patches)
         write_regions(temporary, sources, fixed_patches)
-        _write_cubes(temporary, sources, model)
+        for number in datasets_with_blocks(model):
+            PRETRAINING.load("examples.simulated")(temporary, number, sources[number])
         section_files = write_sections(temporary, stacks)
         # The blocks may take as much space as `patches.limit` separate patches would.
         planes_per_patch = sum(Array(temporary / name).shape[1] for name in ("condition", "target"))
@@ -180,18 +189,6 @@ def _write_patches(store: Path, sources: list[PatchSource], origins: list[PatchO
     table: NDArray[Any]
     for name, table in (("origin", np.array(origins, np.int64)), ("positions", np.array(positions))):
         create_array(store / name, table.shape, table.dtype, chunk=table.shape)[:, :] = table
-
-
-def _write_cubes(store: Path, sources: list[PatchSource], model: Model) -> None:
-    """Write the cubes of the volumes in which gaps are simulated."""
-    for number in datasets_with_blocks(model):
-        source = sources[number]
-        assert isinstance(source, GapSource)
-        blocks = source.blocks()
-        array = create_array(
-            store / f"blocks_{number}", blocks.shape, np.float16, chunk=(1, *blocks.shape[1:])
-        )
-        array[:, :, :, :] = blocks
 
 
 def _open_source(path: Path, model: Model, validated: bool, tissue_mask: Any) -> PatchSource:
@@ -329,12 +326,6 @@ class PatchStore:
         if self.facts.blocks:
             return Blocks.open(self.path)
         return patches_as_blocks(self.condition, self.target, self.origins, self.positions)
-
-    @cached_property
-    def cubes(self) -> dict[int, NDArray[np.float32]]:
-        """The cubes (N, z, y, x) in which gaps are simulated, by dataset number."""
-        paths = enumerate(self.path / f"blocks_{number}" for number in range(len(self.facts.datasets)))
-        return {number: Array(path)[:, :, :, :].astype(np.float32) for number, path in paths if path.exists()}
 
     @cached_property
     def sections(self) -> SectionBlocks | None:

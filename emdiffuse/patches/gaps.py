@@ -38,17 +38,13 @@ from numpy.typing import NDArray
 from emdiffuse.config import Model, anisotropy_factor
 from emdiffuse.config.instruments import MAX_ISOTROPIC_RATIO
 from emdiffuse.core.boxes import Box, expand, shape_of
-from emdiffuse.imaging.fill import inner_rectangle
 from emdiffuse.imaging.slabs import slab_depth, slab_weights
 from emdiffuse.patches.origins import (
-    MAX_PADDING_FRACTION,
-    MIN_PATCH_STD,
     TRAINING,
     OriginGrid,
     Patch,
     PatchOrigin,
     PatchSource,
-    padding_mask,
     split_bounds,
     tissue_range,
     validation_fraction,
@@ -64,9 +60,7 @@ from emdiffuse.stores.volume import open_volume
 FIRST_GAP_FRACTION = 0.15
 """Fraction of the gaps of thick slices that are cut as the first gap of a volume."""
 MAX_BLOCK_SIDE = 256
-"""Largest side in voxels of the blocks that are kept of a volume; training holds them in memory."""
-MAX_BLOCKS = 8
-"""Largest number of these blocks per volume."""
+"""Largest side in voxels of the blocks that are restored or kept of a volume, which bounds the memory."""
 BLOCK_SCALE_RANGE = (0.55, 3.2)
 """Range of the voxel sizes to which blocks are resampled, relative to their own."""
 MAX_GAP_NARROWING = 0.8
@@ -156,39 +150,7 @@ class GapSource(PatchSource):
             )
         yield from grids
 
-    def blocks(self) -> NDArray[np.float16]:
-        """Return blocks of tissue (N, z, y, x) from the training region, in which gaps are simulated."""
-        blocks = []
-        for tile in self._shuffled_tiles(TRAINING, (MAX_BLOCK_SIDE,) * 3):
-            box = self._without_margins(tile)
-            is_intact = not self._overlaps_missing(box[0].start, box[0].stop)
-            if not (is_intact and self.volume.is_tissue(box)):
-                continue
-            padding_per_slice = padding_mask(self.volume, box).mean(axis=(1, 2))
-            if padding_per_slice.max() > MAX_PADDING_FRACTION:
-                continue
-            block = self._read(box)
-            if block.std() >= MIN_PATCH_STD:
-                blocks.append(block.astype(np.float16))
-            if len(blocks) == MAX_BLOCKS:
-                break
-        if not blocks:
-            raise DataError(
-                f"{self.path}: no block of up to {MAX_BLOCK_SIDE} voxels on each side is all tissue without "
-                "padding or missing slices; `crop` the volume, or move it to `examples.recorded`"
-            )
-        # Trimming the margins gives blocks of different shapes, but they are stored as one array.
-        largest = max(blocks, key=np.size)
-        return np.stack([block for block in blocks if block.shape == largest.shape])
-
-    def _without_margins(self, box: Box) -> Box:
-        """Return a box without the padding along its sides, unless that leaves no room for a patch."""
-        never_padded = padding_mask(self.volume, box).sum(axis=0) == 0  # (y, x)
-        ends = zip(box[1:], inner_rectangle(never_padded), strict=True)
-        sides = [slice(side.start + first, side.start + last) for side, (first, last) in ends]
-        return (box[0], *sides) if min(shape_of(tuple(sides))) >= self.size else box
-
-    def _shuffled_tiles(self, split: int, max_shape: Sequence[int]) -> Iterator[Box]:
+    def shuffled_tiles(self, split: int, max_shape: Sequence[int]) -> Iterator[Box]:
         """Divide the region of a split into equal boxes, and yield them in random order."""
         ranges = self._split_ranges(split)
         if any(high <= low for low, high in ranges):
@@ -253,17 +215,18 @@ class GapSource(PatchSource):
             )
             # Drop the starts whose patch overlaps a missing slice, and make a grid of each remaining run.
             may_repeat = is_lateral and self.model.patches.measured_planes
-            intact = [z for z in zs if may_repeat or not self._overlaps_missing(z, z + extent[0])]
+            intact = [z for z in zs if may_repeat or not self.overlaps_missing(z, z + extent[0])]
             if intact and ys and xs:
                 breaks = np.flatnonzero(np.diff(intact) > 1) + 1
                 yield from (
                     OriginGrid(kind, (range(run[0], run[-1] + 1), ys, xs)) for run in np.split(intact, breaks)
                 )
 
-    def _overlaps_missing(self, start: int, stop: int) -> bool:
+    def overlaps_missing(self, start: int, stop: int) -> bool:
+        """Return whether any slice of a range is marked as missing."""
         return bool(self._missing[start:stop].any())
 
-    def _read(self, box: Box) -> NDArray[np.float32]:
+    def read(self, box: Box) -> NDArray[np.float32]:
         """Return the voxels of a box, scaled as the network sees them."""
         scaling = self.volume.intensity.at(range(box[0].start, box[0].stop))
         values = self.volume.array[box]
@@ -275,7 +238,7 @@ class GapSource(PatchSource):
 
     def planes(self, origin: PatchOrigin, box: Box) -> NDArray[np.float32]:
         """Return the slices of the gaps in a box, with the gaps' axis as depth."""
-        values = self._read(expand(box, margin=0, shape=self.shape))  # the box, clipped to the volume
+        values = self.read(expand(box, margin=0, shape=self.shape))  # the box, clipped to the volume
         if self.model.patches.measured_planes:
             values = mirror_pad(values, self._plane_height(box))
         elif self.stretch > 1:

@@ -89,7 +89,7 @@ class RestoredSource(GapSource):
         restorer = model_ref(RESTORER)
         path = self.work / f"{digest(self.made.hash, restorer.version, str(box))}.npy"
         if not path.exists():
-            block = restore_block(restorer.folder, self._read(box), self._slice_grid(box))
+            block = restore_block(restorer.folder, self.read(box), self._slice_grid(box))
             with atomic_file(path) as temporary, temporary.open("wb") as file:
                 np.save(file, block.astype(np.float16))
         return path
@@ -101,14 +101,14 @@ class RestoredSource(GapSource):
         """
         for box, path in self._restored_files:
             if box in self._blocks.get(VALIDATION, ()):
-                slices = self._read(box)
+                slices = self.read(box)
                 slices[list(self._slice_grid(box).missing)] = np.nan
                 yield np.load(path).astype(np.float32), slices
 
     def roughness(self) -> float:
         """Return the mean squared change between slices, relative to that over the same distance in x-y."""
         thickness = round(slab_depth(self.stretch, self.facts.thickness))
-        changes = [_mean_squared_changes(self._read(box), self.stretch, thickness) for box in self._boxes]
+        changes = [_mean_squared_changes(self.read(box), self.stretch, thickness) for box in self._boxes]
         along_z, in_plane = np.average(changes, axis=0, weights=[prod(shape_of(box)) for box in self._boxes])
         return float(along_z / max(in_plane, 1e-12))
 
@@ -140,10 +140,10 @@ class RestoredSource(GapSource):
         max_side = max(MAX_BLOCK_SIDE, floor(2.5 * self.size))
         max_slices = ceil(max_side / self.stretch)
         mask = self.volume.tissue_mask
-        for box in self._shuffled_tiles(split, max_shape=(max_slices, max_side, max_side)):
+        for box in self.shuffled_tiles(split, max_shape=(max_slices, max_side, max_side)):
             has_tissue = mask is None or mask.cells[mask.overlapping_cells(box)].any()
             slice_count = shape_of(box)[0]
-            if has_tissue and slice_count > 1 and self._read(box).std() >= MIN_PATCH_STD:
+            if has_tissue and slice_count > 1 and self.read(box).std() >= MIN_PATCH_STD:
                 yield box
 
     def _slice_grid(self, box: Box) -> SliceGrid:

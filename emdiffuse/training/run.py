@@ -22,15 +22,19 @@ import numpy as np
 from torch import Tensor
 
 from emdiffuse.config import Model, Training
-from emdiffuse.config.registry import PRETRAINING, import_plugins, plugin_files
-from emdiffuse.config.removed_keys import SINGLE_SCANS, STOPPED_TRAINING, refuse_removed_keys
+from emdiffuse.config.removed_keys import (
+    SINGLE_SCANS,
+    STOPPED_TRAINING,
+    refuse_removed_keys,
+    require_pretraining,
+)
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.models.devices import translate_device_errors
 from emdiffuse.models.saving import require_model_folder
 from emdiffuse.models.unfinished import resuming_advice
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, StoreError
+from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.work_folders import require_short_path
@@ -71,7 +75,7 @@ def open_run(
 ) -> Iterator[TrainingRun]:
     """Begin or resume a training run; the arguments are those of `train`."""
     refuse_removed_keys(model, name)
-    _require_pretraining(model, name)
+    require_pretraining(model, name)
     patches = PatchStore(store)
     if patches.facts.noisy == "hidden pixels":
         raise DataError(f"{name}: {SINGLE_SCANS}{STOPPED_TRAINING}")
@@ -99,17 +103,6 @@ def open_run(
         run.resume()
         with _open_tensorboard(folder, state) if ranks.first else nullcontext() as run.board:
             yield run
-
-
-def _require_pretraining(model: Model, name: str) -> None:
-    """Refuse the keys of our own pretraining, unless its plug-in is there."""
-    import_plugins([*model.plugins, *plugin_files()])
-    for key, value in (("examples", model.examples), ("augmentation.denoiser", model.augmentation.denoiser)):
-        if value and not PRETRAINING.is_available(key):
-            raise ConfigError(
-                f"{name}: `{key}` needs a plug-in; add the file pretraining/plugin.py of emdiffuse's "
-                f"repository to the model's `plugins`{STOPPED_TRAINING}"
-            )
 
 
 @dataclass

@@ -25,6 +25,7 @@ from emdiffuse.models.inference import load_cached_model
 from emdiffuse.patches.origins import Patch
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.training.crops import CropSampler
+from pretraining.examples.cubes import read_cubes
 from pretraining.examples.gaps import simulated_gap
 from pretraining.examples.images import CoarseScanSimulator, Pair, ScanSimulator, weighted_choice
 
@@ -110,7 +111,7 @@ def _ordinary_example(
         return _recorded_example(crops, recorded, random)
     task = TASKS[model.task]
     if task.volumetric:
-        cubes = crops.patches.cubes[weighted_choice(random, simulated)]
+        cubes = read_cubes(crops.patches)[weighted_choice(random, simulated)]
         cube = cubes[random.integers(len(cubes))]
         return simulated_gap(cube, model, depth=crops.patches.target.shape[1], random=random)
     real_pair = partial(_recorded_pair, crops, recorded, random) if recorded else None

@@ -13,6 +13,7 @@ from emdiffuse.patches.held_out import read_regions
 from emdiffuse.patches.origins import TRAINING, VALIDATION, PatchOrigin
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.provenance import SourceFile
+from pretraining.examples.cubes import read_cubes
 
 DENOISER = settings("emdiffuse-n")
 
@@ -45,7 +46,7 @@ def test_store_of_gaps_holds_patches_cubes_sections_and_their_sources(tmp_path):
     assert_close(condition[:, 3], (2 * values[[18, 6]] + values[[19, 7]]) / 3, 1e-3)
     assert target.shape == (2, 3, 16, 16) and store.positions.shape == (3, 3)
     assert store.facts.pixels[0] < 10 < store.facts.pixels[1]  # simulated gaps are zoomed in and out
-    assert_close(store.cubes[0], values[None, :10], 1e-3)
+    assert_close(read_cubes(store)[0], values[None, :10], 1e-3)
     assert store.sections.factors.tolist() == [4] and len(read_regions(store.path)) == 1
 
 

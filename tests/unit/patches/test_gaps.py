@@ -78,31 +78,6 @@ def test_both_splits_lie_within_the_tissue(tmp_path):
         list(source.origins(0))
 
 
-def test_blocks_for_simulation_leave_out_blank_padded_and_masked_tiles(tmp_path, monkeypatch):
-    monkeypatch.setattr(gaps, "MAX_BLOCK_SIDE", 20)
-    tiles = noise(10, 6, 20, 20)
-    tiles[[1, 7]] *= 0.03
-    tiles[2, 1, 5, 3] = np.nan  # a speck
-    tiles[[4, 6], 1, 5:9, 3:8] = np.nan  # much of one slice, but little of the block
-    source = GapSource(stored(tmp_path, np.concatenate(tiles, 2)), settings(), validated=False)
-    source.volume = masked(source.volume, np.s_[:, :, np.arange(200) != 185])
-    assert_close(np.sort(source.blocks()[:, 0, 0, 0]), np.sort(tiles[[0, 2, 3, 5, 8], 0, 0, 0]), 1e-3)
-
-    monkeypatch.setattr(gaps, "MAX_BLOCKS", 2)
-    assert source.blocks().shape == (2, 6, 20, 20)
-    source.volume = masked(source.volume, np.s_[:, :, 20:40])
-    with pytest.raises(DataError, match="no block of up to 20 voxels"):
-        source.blocks()
-
-
-def test_blocks_for_simulation_divide_a_volume_evenly_and_the_largest_are_kept(tmp_path, monkeypatch):
-    monkeypatch.setattr(gaps, "MAX_BLOCK_SIDE", 30)
-    values = noise(2, 20, 40)  # two blocks of 20 columns, of which the first loses its margin
-    values[:, :, :2] = np.nan
-    source = GapSource(stored(tmp_path, values), settings(), validated=False)
-    assert_close(source.blocks(), values[None, :, :, 20:], 1e-3)
-
-
 @pytest.mark.parametrize(
     ("end", "condition", "target"),
     [(0, [0.8, 5.8, 10.8, 15.8], [6, 7, 8, 9, 10]), (1, [5.8, 5.8, 10.8, 15.8], [5, 6, 7, 8, 9, 10])],
@@ -209,12 +184,3 @@ def test_lateral_planes_are_stretched_and_mirrored_if_the_stack_is_short(tmp_pat
     assert planes.shape == (10, 16, 16)
     assert 100 * planes.mean((0, 2)) == pytest.approx(rows, abs=0.01)
     assert corners(source, VALIDATION)[0] == (1, range(max(depth - 5, 1)), range(48, 55), range(9))
-
-
-def test_blocks_for_simulation_are_equal_and_free_of_margins_and_missing_slices(tmp_path, monkeypatch):
-    monkeypatch.setattr(gaps, "MAX_BLOCK_SIDE", 40)
-    values = numbered((90, 40, 40))
-    values[:, :, :12] = np.nan
-    blocks = GapSource(stored(tmp_path, values, missing=(31,)), settings(factor=3), validated=False).blocks()
-    assert blocks.shape == (2, 30, 40, 28)
-    assert sorted(round(100 * float(block[0].mean())) for block in blocks) == [0, 60]

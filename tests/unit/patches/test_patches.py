@@ -14,6 +14,7 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.pairs import finish_pairs, open_pairs
 from emdiffuse.training.feed import read_batch
+from pretraining.examples.cubes import cut_cubes
 
 PATCHES = {"size": 32, "overlap": 0.5, "validation": 0.25}
 
@@ -167,7 +168,7 @@ def test_no_patch_reaches_into_padding(specimen, tmp_path, kind):
     cut_patches([path], chosen, tmp_path / "p.zarr")
     assert 10 <= table(tmp_path / "p.zarr")["x"].min() <= 16
     if kind == "vemdiffuse-i":
-        (block,) = GapSource(path, chosen).blocks()
+        (block,) = cut_cubes(GapSource(path, chosen))
         np.testing.assert_allclose(block, unit(values[: len(block), :, 10:]), atol=2e-3)
 
 

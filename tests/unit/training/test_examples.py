@@ -117,7 +117,7 @@ def test_impossible_examples_are_refused(keys, message):
 def test_examples_without_their_plug_in_are_refused_before_any_file_is_written(
     tiny_pairs, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("emdiffuse.training.run.PRETRAINING", Registry("part", "nothing", {}))
+    monkeypatch.setattr("emdiffuse.config.removed_keys.PRETRAINING", Registry("part", "nothing", {}))
     with pytest.raises(ConfigError, match=r"`examples` .*pretraining/plugin\.py"):
         train(tiny_pairs, tiny_model(examples={"recorded": {"a": 1}}), "m", tmp_path / "m", "cpu")
     assert not (tmp_path / "m").exists()

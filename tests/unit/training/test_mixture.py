@@ -107,7 +107,7 @@ def test_gaps_are_simulated_in_any_cube_of_their_dataset(monkeypatch):
 
     monkeypatch.setattr(mixture, "simulated_gap", gap)
     crops = LabelledCrops()
-    crops.patches.cubes = {1: [7, 8]}
+    monkeypatch.setattr(mixture, "read_cubes", lambda patches: {1: [7, 8]})
     model = tiny_model("vemdiffuse-i", **DATASETS, examples={"simulated": {"b": 1}})
     batch, target = mixture.draw_examples(crops, model, 0, np.arange(12))
     assert batch.condition.unique().tolist() == [7, 8] and target.shape == (12, 2, 1, 1)
