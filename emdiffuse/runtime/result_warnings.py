@@ -1,8 +1,8 @@
 """Warnings about a result, which are stored with it, unlike those about a run.
 
 A job of a project *collects* them, and records them in the metadata of its store, after those of its input.
-So they reach the restored volume, and last exactly as long as it does. They are shown to whoever receives the
-result, and therefore name no folder.
+So they reach the restored volume, and last exactly as long as it does. They are shown to the recipient of
+the result, and therefore name no folder.
 """
 
 import hashlib

@@ -8,6 +8,7 @@ import pytest
 
 import emdiffuse
 from emdiffuse.readers.reasons import warn_once
+from emdiffuse.runtime import result_warnings
 from emdiffuse.runtime.progress import silence_logging
 from emdiffuse.runtime.result_warnings import (
     collect_warnings,
@@ -96,3 +97,7 @@ def test_thousand_warnings_are_counted():
             warn_of_result("stack", str(number))
         *listed, rest = collected_warnings()
     assert len(listed) < 100 and f"{1000 - len(listed)} more" in rest
+
+
+def test_module_is_described_in_plain_terms():
+    assert "whoever" not in result_warnings.__doc__.lower()
