@@ -11,7 +11,7 @@ from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.names import MAX_NAME_BYTES
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.shipped import ModelRef, model_in_folder, model_ref
+from emdiffuse.config.shipped import ModelRef, model_in_folder, model_ref, shipped_name
 from emdiffuse.config.voxel_sizes import PartialVoxelSize
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.paths import local_path
@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 class Request:
     """The settings with which the user wants a file to be restored.
 
-    * model: the model, or its folder; None if there is none, or if the voxel size is to decide.
+    * model: the model, its folder, or the name of a pretrained one; None if there is none, or if the voxel
+      size is to decide.
     * sampler: how the network is run.
     * factor: anisotropy factor, slice spacing over pixel size.
     * voxel_size: voxel size (z, y, x) in nanometers; None to take it from the file.
@@ -77,6 +78,8 @@ class Request:
         # A model folder stays a path, since the caller may read it back. An empty path means no model.
         if self.model == Path():
             object.__setattr__(self, "model", None)
+        if isinstance(self.model, str) and shipped_name(self.model):
+            object.__setattr__(self, "model", model_ref(self.model))
         if isinstance(self.model, str | Path):
             object.__setattr__(self, "model", local_path(self.model))
         if isinstance(self.denoiser, str):

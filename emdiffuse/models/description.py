@@ -486,6 +486,8 @@ def _evaluations_per_sample(resolved: Sampler) -> int:
 
 def _suggest_model(name: str) -> str:
     """Suggest a shipped model for an unknown name, as the end of a message."""
+    if name in SHIPPED_TASKS:
+        return " at this path; for the pretrained one, give its name and not a path"
     if similar_names := difflib.get_close_matches(name.lower(), SHIPPED_TASKS, 1):
         return f"; did you mean {similar_names[0]}?"
     return f"; give a folder with a {DESCRIPTION_FILE}, or a pretrained model: {', '.join(SHIPPED_TASKS)}"

@@ -237,6 +237,12 @@ def test_unknown_model_gets_a_suggestion(name, advice, tmp_path, monkeypatch):
         read_description(name)
 
 
+def test_missing_folder_is_not_told_to_use_its_own_name(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(ModelError, match="no model 'vemdiffuse' at this path; for the pretrained one"):
+        read_description("vemdiffuse")
+
+
 def test_stopped_training_is_told_how_to_finish(tmp_path):
     work = work_folder(tmp_path / "adapted", "adapting")
     for run in (tmp_path / "trained/run", work / "model/run"):
