@@ -74,7 +74,8 @@ def decide[RequestType: Request](
     steps: list[Step] = []
     if is_volume(request, model, survey.stack):
         steps.append(correction_for(request))
-    if request.align is not False and (description.fills_gaps or (request.instrument and survey.stack)):
+    needs_alignment = description.fills_gaps or (request.instrument and survey.stack)
+    if needs_alignment and request.align is not False:
         steps.append(Align("elastic" if request.align is True else IF_NEEDED))
 
     if description.fills_gaps:
@@ -143,7 +144,8 @@ def is_volume(request: Request, model: ModelRef, is_stack: bool) -> bool:
     """Return whether an input is treated as a volume, rather than as separate images."""
     description = read_description(model)
     asks_for_volume = request.instrument or request.reading.without or request.reading.damage_mask
-    return bool(description.fills_gaps or description.context or (is_stack and asks_for_volume))
+    needs_volume = description.fills_gaps or description.context
+    return bool(needs_volume or (is_stack and asks_for_volume))
 
 
 def correction_for(request: Request) -> CorrectDefects:

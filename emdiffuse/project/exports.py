@@ -59,9 +59,8 @@ def export_result(
     names = exporter.image_names(dataset, are_images) if dataset else []
     if names:
         out = out.with_name(out.name.removesuffix(layout.EXPORT_EXTENSIONS[format]))
-    if (
-        earlier and earlier.path == out and bool(earlier.images) != bool(names)
-    ):  # slices or images in a folder
+    # A folder may have held slices and now get images, or the reverse.
+    if earlier and earlier.path == out and bool(earlier.images) != bool(names):
         withdraw(earlier.files, restored.parents[3])
 
     if names:
@@ -130,12 +129,12 @@ class _Exporter:
         """Return a name for each of the separate images of a folder or pattern; none for any other data."""
         source = parse_source(dataset.source or "")
         is_series = source.kind == "image" and (is_pattern(source.path) or not extension_of(source.path))
-        if not (dataset.source and dataset.images and is_series) or dataset.aligned_by or dataset.frames:
+        has_images = dataset.source and dataset.images and is_series
+        if not has_images or dataset.aligned_by or dataset.frames:
             return []
         files = list(self.checksums)
-        if not (
-            are_images or are_separate_images(files)
-        ):  # slices that are only denoised count as images too
+        # Slices that are only denoised count as images too.
+        if not (are_images or are_separate_images(files)):
             return []
         count = self.image.voxels.shape[0]
         folder = os.path.commonpath([file.parent for file in files])
@@ -171,5 +170,5 @@ def _single_image(images: OutputImage, z: int, name: str) -> OutputImage:
         name=name,
         coarser_levels=(),
         scales=(),
-        placement=images.placement and images.placement.for_averaged_frames(),
+        placement=images.placement.for_averaged_frames() if images.placement else None,
     )

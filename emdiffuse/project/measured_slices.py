@@ -81,7 +81,8 @@ class MeasuredSlices:
         stores = list(self._untouched_stores())
         yield from ((CachedVolume(store), store.placement) for store in stores if not store.facts.missing)
         raw = RawInput(self.dataset, self.name, layout.acquired_store(self.results, self.name))
-        if self.dataset.source and self.result.facts.placement and not (raw.loss or raw.difference()):
+        can_be_aligned = self.dataset.source and self.result.facts.placement
+        if can_be_aligned and not (raw.loss or raw.difference()):
             with silence_logging():  # the conversion has reported on these files
                 source = as_upright(open_dataset(self.dataset))
                 if self.dataset.data_bar == "auto":
@@ -147,12 +148,15 @@ class MeasuredSlices:
             return np.asarray(image.voxels[slice(int(zs[0]), int(zs[-1]) + 1), *box[1:]])[zs - zs[0]]
 
         layers = _with_voxels(self.image, step.start, step.scale)
+        placement = image.placement
+        if placement:
+            placement = placement.then(restoration_step(grid, sides, 1)).then(step)
         return replace(
             image,
             voxels=LazyVoxels(step.shape, image.voxels.dtype, read),
             voxel_size=(layers.voxel_size[0], *image.voxel_size[1:]),
             origin=(layers.origin[0], *image.origin[1:]),
-            placement=image.placement and image.placement.then(restoration_step(grid, sides, 1)).then(step),
+            placement=placement,
         )
 
 

@@ -54,7 +54,7 @@ class Export(NamedTuple):
     @property
     def table(self) -> Path | None:
         """The table of the measured slices."""
-        return self.measured and self._with_extension(self.measured, ".csv")
+        return self._with_extension(self.measured, ".csv") if self.measured else None
 
     def _with_extension(self, path: Path, extension: str) -> Path:
         name = path.name if self.images else path.name.removesuffix(layout.EXPORT_EXTENSIONS[self.format])

@@ -126,7 +126,9 @@ def _locate_without_records(
 def _have_same_slices(first: VoxelGrid, second: VoxelGrid) -> bool:
     """Return whether two grids may differ only by a crop or by binning, and not by filled gaps."""
     (spacing, _, pixel), (other_spacing, _, other_pixel) = first.voxel_size, second.voxel_size
-    if first.shape == second.shape or not (spacing and pixel and other_spacing and other_pixel):
+    if first.shape == second.shape:
+        return True
+    if not (spacing and pixel and other_spacing and other_pixel):
         return True
     ratio = spacing / other_spacing
     return any(isclose(ratio, same, rel_tol=VOXEL_SIZE_TOLERANCE) for same in (1, pixel / other_pixel))

@@ -64,7 +64,8 @@ def write_pages(config: Config, results: Path, specimens: Sequence[Specimen]) ->
         deliveries += variants
     for group, members in groups.items():
         key = PAGE_MARK + digest(render("index", title=group, specimens=members))
-        if Manifest(index := layout.index_page(results, group)).history != key:
+        index = layout.index_page(results, group)
+        if Manifest(index).history != key:
             _save(index, "index", key, title=group, specimens=members)
     return deliveries
 

@@ -180,9 +180,8 @@ class Adoption:
                 values = flatten({job.rule: recorded})
                 kind = values.pop("degrade.kind", None)
                 values |= {"images": kind == "images"} if kind else {}
-                return values, _below(job.settings, job.rule, "images") if kind else _below(
-                    job.settings, job.rule
-                )
+                sections = (job.rule, "images") if kind else (job.rule,)
+                return values, _below(job.settings, *sections)
             case "register" | "split_pairs":
                 values = flatten({"alignment": {key: recorded[key] for key in recorded.keys() - {"role"}}})
                 if (values["alignment.method"], job.settings["alignment.method"]) == ("elastic", "warp"):
@@ -308,9 +307,8 @@ class Adoption:
                 plan.facts.model,
                 plan.reliable,
             )
-        if (
-            earlier.rule == "split_pairs"
-        ):  # its receipt names the truth, and the other half has the same inputs
+        if earlier.rule == "split_pairs":
+            # Its receipt names the truth, and the other half has the same inputs.
             links = [link.but(hash="", settings=link.settings | {"role": "truth"}) for link in links]
             links = [Provenance.model_validate(dict(link)) for link in links if link.stage == "split"]
         return any(link.hash in (receipt.result, receipt.token) for link in links)
@@ -326,11 +324,10 @@ class Adoption:
 
     def complete(self, job: Job, receipt: Receipt) -> None:
         """Record the steps of a result that was planned without a decision, so that reports are true."""
-        if (
-            job.rule != "plan"
-            or receipt.is_of_this_release
-            or not self.project.is_decided(item := self._item(job))
-        ):
+        if job.rule != "plan" or receipt.is_of_this_release:
+            return
+        item = self._item(job)
+        if not self.project.is_decided(item):
             return
         from emdiffuse.decision.in_project import decision_provenance
 

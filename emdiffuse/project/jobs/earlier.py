@@ -68,8 +68,9 @@ class EarlierResult:
         """Make it the job's result again; raise an error if it is not intact, or if labels would not fit."""
         existed = json.loads((self._folder / PATHS_FILE).read_bytes())
         paths = [self._run / name for name in existed]
-        for name in filter(existed.get, existed):
-            _require_intact(self.copy_of(self._run / name))
+        for name, was_present in existed.items():
+            if was_present:
+                _require_intact(self.copy_of(self._run / name))
         for file in filter(is_hdf5, paths):  # labels in it would be set aside with it
             require_replaceable(file, Replacement(grid=NO_GRID))
         for path in paths:
@@ -115,7 +116,8 @@ def _link_own_files(folder: Path, copy: Path) -> None:
 def _require_intact(copy: Path) -> None:
     """Refuse a copy that has lost files, or a folder that was edited through its hard links."""
     manifest = Manifest(copy)
-    if not copy.exists() or (copy.is_dir() and (manifest.missing() or manifest.first_changed_file())):
+    is_damaged = copy.is_dir() and (manifest.missing() or manifest.first_changed_file())
+    if is_damaged or not copy.exists():
         raise StoreError(f"{copy}: this is no longer the result that was kept")
 
 

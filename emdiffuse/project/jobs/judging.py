@@ -212,7 +212,8 @@ class Judge:
         """Return whether the present result of a job would be current again if a change were undone."""
         receipt = self._stored(job.id)
         found = fingerprint(job.rule, job.record)
-        if receipt is None or not (found == receipt.result or (found is None and job.is_repeatable)):
+        is_cleaned_away = found is None and job.is_repeatable
+        if receipt is None or not (found == receipt.result or is_cleaned_away):
             return False
         return bool(_changed_keys(job, receipt)) or not (found and _loss(job, job.outputs))
 

@@ -166,9 +166,8 @@ class WorkflowRun:
             try:
                 if job.rule == "train":
                     run = self.experiments.parent
-                    can_resume = (layout.training_run(run, job.name) / "state.pt").exists() and not is_forced[
-                        job
-                    ]
+                    state = layout.training_run(run, job.name) / "state.pt"
+                    can_resume = state.exists() and not is_forced[job]
                     _require_trainable(self.config.model_to_train(job.name, run), can_resume)
                 elif job.rule == "import_weights":
                     _require_importable(str(self.config.models[job.name].weights))

@@ -576,9 +576,10 @@ class RawFiles:
         if by_name.keys() == present.keys():
             return {path: by_name[name] for name, path in present.items()}
         # A single listed file, such as a header, may have been recorded together with its data files.
-        companions = len(self.paths) == 1 and self.paths[0] in recorded
+        is_single_file = len(self.paths) == 1 and self.paths[0] in recorded
+        may_have_companions = is_single_file and not self.receipt.exists()
         differs_by_mask = {path for path in recorded if not self._is_mask(path)} == set(self.paths)
-        if same_listing or differs_by_mask or (companions and not self.receipt.exists()):
+        if same_listing or differs_by_mask or may_have_companions:
             return {source.path: source for source in sources}
         return None
 
