@@ -150,7 +150,7 @@ exec {shutil.which("sbatch")} "$@"
         ("--set-resources restore:gpu=1 restore:gres=gpu:a100:1", "gpu:a100:1"),
         ("--default-resources gpu_model=a100", "gpu:a100:1"),
         ("--set-resources restore:gpu=1 restore:gpu_model=tesla_v100-sxm2", "gpu:tesla_v100-sxm2:1"),
-        ("--set-resources restore:gpu=0 restore:slurm_partition=cpu", "a-m-1-of-1.log --threads 6"),
+        ("--set-resources restore:gpu=0 restore:slurm_partition=cpu", "--threads 6 restore "),
     ],
 )
 def test_worker_gets_its_type_of_gpu_or_its_whole_node(start, log, tmp_path, monkeypatch, options, restoring):

@@ -58,7 +58,7 @@ def test_every_rule_is_listed_and_declares_its_resources():
         assert re.search(rf'(?m)^    threads: (\d+|.*(threads_of|worker_threads|renamed)\("{name}")', body), (
             name
         )
-        assert "emdiffuse --log {log:q} --threads {threads} --job {output:q} " in body, name
+        assert "emdiffuse --log {log:q} --job {output:q} --threads {threads} " in body, name
         assert f'**requests("{name}"' in body and "IN_CLUSTER_JOB" in body, name
 
 

@@ -26,7 +26,7 @@ rule convert:
     params:
         command=command("convert"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} {params.command:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} {params.command:q}"
 
 
 rule acquire:
@@ -54,7 +54,7 @@ rule acquire:
     params:
         arguments=arguments("acquire"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} acquire {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} acquire {params.arguments:q}"
 
 
 rule keep_every:
@@ -81,7 +81,7 @@ rule keep_every:
     params:
         arguments=arguments("keep_every"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} keep-every {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} keep-every {params.arguments:q}"
 
 
 rule degrade:
@@ -108,4 +108,4 @@ rule degrade:
     params:
         arguments=arguments("degrade"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} degrade {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} degrade {params.arguments:q}"

@@ -26,4 +26,4 @@ rule calibrate:
     params:
         arguments=arguments("calibrate"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} calibrate {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} calibrate {params.arguments:q}"

@@ -27,4 +27,4 @@ rule check:
         arguments=arguments("check"),
         options=lambda wildcards, resources: check_options(resources),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} check-dataset {params.arguments:q} {params.options}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} check-dataset {params.arguments:q} {params.options}"

@@ -26,4 +26,4 @@ rule decide:
     params:
         arguments=arguments("decide"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} decide {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} decide {params.arguments:q}"

@@ -26,7 +26,7 @@ rule baselines:
     params:
         arguments=arguments("baselines"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} baselines {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} baselines {params.arguments:q}"
 
 
 rule evaluate:
@@ -54,4 +54,4 @@ rule evaluate:
     params:
         arguments=arguments("evaluate"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} evaluate {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} evaluate {params.arguments:q}"

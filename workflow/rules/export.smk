@@ -26,4 +26,4 @@ rule export_result:
     params:
         arguments=arguments("export_result"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} export-result {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} export-result {params.arguments:q}"

@@ -27,4 +27,4 @@ rule patches:
     params:
         arguments=arguments("patches"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} patches {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} patches {params.arguments:q}"

@@ -26,7 +26,7 @@ rule motion:
     params:
         arguments=arguments("motion"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} move-slices {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} move-slices {params.arguments:q}"
 
 
 rule displacements:
@@ -54,7 +54,7 @@ rule displacements:
     params:
         arguments=arguments("displacements"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} move-slices {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} move-slices {params.arguments:q}"
 
 
 rule align:
@@ -81,7 +81,7 @@ rule align:
     params:
         arguments=arguments("align"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} move-slices {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} move-slices {params.arguments:q}"
 
 
 rule register:
@@ -111,7 +111,7 @@ rule register:
     params:
         arguments=arguments("register"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} register {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} register {params.arguments:q}"
 
 
 rule split_pairs:
@@ -138,4 +138,4 @@ rule split_pairs:
     params:
         arguments=arguments("split_pairs"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} split-pairs {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} split-pairs {params.arguments:q}"

@@ -24,4 +24,4 @@ rule report:
     params:
         arguments=arguments("report"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} report {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} report {params.arguments:q}"

@@ -25,7 +25,7 @@ rule plan:
     params:
         arguments=arguments("plan"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} plan {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} plan {params.arguments:q}"
 
 
 rule restore:
@@ -54,7 +54,7 @@ rule restore:
         arguments=arguments("restore"),
         options=lambda wildcards, resources: restore_options(resources),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} restore {params.arguments:q} {params.options}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} restore {params.arguments:q} {params.options}"
 
 
 rule stitch:
@@ -81,7 +81,7 @@ rule stitch:
     params:
         arguments=arguments("stitch"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} stitch {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} stitch {params.arguments:q}"
 
 
 rule pyramid:
@@ -109,4 +109,4 @@ rule pyramid:
     params:
         arguments=arguments("pyramid"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} pyramid {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} pyramid {params.arguments:q}"

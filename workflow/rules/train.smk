@@ -34,7 +34,7 @@ rule train:
         arguments=arguments("train"),
         launch=launch_options,
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} train {params.launch} {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} train {params.launch} {params.arguments:q}"
 
 
 rule import_weights:
@@ -61,4 +61,4 @@ rule import_weights:
     params:
         arguments=arguments("import_weights"),
     shell:
-        "emdiffuse --log {log:q} --threads {threads} --job {output:q} import-weights {params.arguments:q}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} import-weights {params.arguments:q}"
