@@ -1,6 +1,6 @@
 # A template for training a denoiser on image pairs, and restoring other scans with it. Copy it, insert your data, and run:
 #   snakemake --profile profiles/local --configfile my.yaml      (or profiles/slurm)
-# RAFT registers the pairs, so they need not be aligned. config/README.md shows how the folders may be laid out.
+# RAFT registers the pairs, so they need not be aligned. docs/reference/training.md shows how the folders may be laid out.
 # For super-resolution, replace emdiffuse-n by emdiffuse-r everywhere. `emdiffuse schema` explains every key.
 datasets:
   pairs: {pairs: {folder: raw/pairs, without: [cell_3]}}    # to train on
