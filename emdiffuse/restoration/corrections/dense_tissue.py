@@ -55,6 +55,10 @@ DEBLURRING_ROUNDS = 2
 """Rounds of back-projection that recover the measured pixels from their enlargement."""
 NOISIER_LEVELS = (1.15, 2.3)
 """Relative levels between which the bound grows with their square, as the finest band shows tissue too."""
+QUIETER_LEVEL = 1 / 3
+"""Relative level below which the bound falls with it, as in a quiet tile beside a far noisier one."""
+MIN_QUIETER_LOSS = 0.4
+"""Fraction of the typical loss that such a tile may always lose."""
 STRUCTURE_RANGE = (0.04, 0.1)
 """Coarse power that is left, relative to that removed, between which a cell turns from resin into tissue."""
 RICHNESS_RANGE = (1.0, 1.3)
@@ -115,10 +119,8 @@ def erased_tissue(
     scan, restored = _as_measured(scan, restored, scale)
     cells = _cell_powers(scan, restored)
     typical = typical or _typical_cell(cells, slice_cells=cells.loss[0].numel())
-    # A noisier tile of a mosaic may lose more. An alignment weakens the finest band unevenly, so the next one
-    # must confirm that, unless the scan is so coarse that this band shows its vesicles.
-    fine, finest = (pool_powers(cells.scan) / typical.power)[-2:].clamp(min=1)
-    level = _noise_level(finest if is_tight else finest.minimum(_noise_level(fine)))
+    ratios = pool_powers(cells.scan) / typical.power
+    level = _noise_level(ratios[-1].clamp(min=1)) if is_tight else _level_in_mosaic(ratios)
     excess = pool_powers(cells.loss) / (typical.loss * level)
     if is_tight:
         gains = _coarse_fractions(excess, typical).nan_to_num(0)
@@ -182,6 +184,18 @@ def _cell_powers(scan: Tensor, restored: Tensor) -> CellPowers:
     before, removed = cell_spectra(scan), cell_spectra(scan - restored)
     products = (before * before, removed * removed, before * removed)
     return CellPowers(*torch.stack([band_means(product) for product in products]).cpu())
+
+
+def _level_in_mosaic(ratios: Tensor) -> Tensor:
+    """Return how much each cell may lose, given its powers; both are relative to the typical cell.
+
+    An alignment weakens the finest band unevenly, so the next one must confirm a noisier tile. That one alone
+    would take strong granules for noise.
+    """
+    fine, finest = ratios[-2:].clamp(min=1)
+    noisier = _noise_level(finest.minimum(_noise_level(fine)))
+    quieter = (ratios[-1] / QUIETER_LEVEL).clamp(MIN_QUIETER_LOSS, 1)
+    return noisier * quieter
 
 
 def _noise_level(ratio: Tensor) -> Tensor:

@@ -87,6 +87,15 @@ def test_granules_are_kept_where_an_alignment_has_smoothed_the_noise_less():
     assert kept(returned(*aligned), granules) > 0.7
 
 
+def test_granules_are_kept_beside_a_far_noisier_tile():
+    random, shape = np.random.default_rng(0), (96, 512)
+    granules = np.zeros(shape)
+    granules[FIELD] = 3 * grain(random, (96, 96), 0.9)
+    tissue = 8 * np.tanh(3 * grain(random, shape, 4))
+    noise = grain(random, shape, 0.5) * np.where(np.arange(512) < 192, 1, 4)
+    assert kept(returned(tissue + granules + noise, tissue), granules) > 0.5
+
+
 @pytest.mark.parametrize("sigma", [0, 0.2, 0.4, 0.8])
 @pytest.mark.parametrize("raggedness", [0, 40])
 def test_ground_with_another_noise_does_not_bring_that_of_the_specimen_back(sigma, raggedness):
