@@ -270,4 +270,4 @@ def image_models(tmp_path_factory):
 def without_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let denoisers remove whatever their networks take for noise."""
     for module in ("restoration.corrections.denoising", "evaluation.checks.dense_texture"):
-        monkeypatch.setattr(f"emdiffuse.{module}.erased_tissue", lambda scan, *_: scan.new_zeros(scan.shape))
+        monkeypatch.setattr(f"emdiffuse.{module}.erased_tissue", lambda scan, *_, **__: 0 * scan)

@@ -104,7 +104,7 @@ def fuse_array(model: RestorationModel, stack: FloatArray) -> FusedSlice[FloatAr
     """Apply `fuse_tensors` to an array, and put back its dense tissue, as a restoration would."""
     slices = as_tensor(stack, model.working_device)
     denoised, average, fraction = fuse_tensors(model, slices)
-    denoised = denoised + erased_tissue(slices[0], denoised, None)
+    denoised = denoised + _erased_from_stack(slices, denoised, None)
     return FusedSlice(denoised.cpu().numpy(), average.cpu().numpy(), fraction)
 
 
@@ -138,7 +138,7 @@ def restore_with_neighbours(
     """
     stack = noisy.slices
     denoised, average, _ = fuse_tensors(model, stack, noisy.spectra)
-    restored = denoised + erased_tissue(stack[0], denoised, noisy.typical)
+    restored = denoised + _erased_from_stack(stack, denoised, noisy.typical)
 
     # Add sampled detail and estimate the uncertainty, if the sampler asks for them.
     deviation = torch.zeros_like(restored)
@@ -164,7 +164,7 @@ def denoise_partially(
     """
     stack = noisy.slices
     denoised, average, _ = fuse_tensors(model, stack, spectra=noisy.spectra)
-    tissue = erased_tissue(stack[0], denoised, noisy.typical)
+    tissue = _erased_from_stack(stack, denoised, noisy.typical)
     image = torch.lerp(stack[0], denoised, weight)
     deviation = image.new_zeros(()).expand_as(image)
     if uncertainty and model.uncertainty:
@@ -180,6 +180,10 @@ def load_denoiser(plan: Plan, reference_model: RestorationModel) -> RestorationM
     return load_cached_model(
         model_folder(str(plan.denoiser)), str(reference_model.device), reference_model.precision, identity
     )
+
+
+def _erased_from_stack(stack: Tensor, denoised: Tensor, typical: TypicalCell | None) -> Tensor:
+    return erased_tissue(stack[0], denoised, typical, has_neighbours=len(stack) > 1)
 
 
 def _run_student(model: RestorationModel, images: Tensor) -> Tensor:

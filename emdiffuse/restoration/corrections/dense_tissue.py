@@ -104,13 +104,19 @@ class TypicalCell(NamedTuple):
 
 
 def erased_tissue(
-    scan: Tensor, restored: Tensor, typical: TypicalCell | None, scale: int = 1, is_tight: bool = False
+    scan: Tensor,
+    restored: Tensor,
+    typical: TypicalCell | None,
+    scale: int = 1,
+    is_tight: bool = False,
+    has_neighbours: bool = False,
 ) -> Tensor:
     """Return the tissue that a model has removed from a scan, and that is to be added to its result.
 
     * typical: None if the scan is a whole slice, from which it is then taken.
     * scale: the factor by which the scan was enlarged for the model.
     * is_tight: whether to apply the tighter bound for coarse scans.
+    * has_neighbours: whether close slices took part, which tell a coarse grain from dense tissue.
     """
     height, width = scan.shape
     top, left = typical.offset if typical else (0, 0)
@@ -118,7 +124,7 @@ def erased_tissue(
         scan, restored = F.pad(torch.stack([scan, restored]), (left, 0, top, 0), mode="replicate")
     scan, restored = _as_measured(scan, restored, scale)
     cells = _cell_powers(scan, restored)
-    typical = typical or _typical_cell(cells, slice_cells=cells.loss[0].numel())
+    typical = typical or _typical_cell(cells, scale, slice_cells=cells.loss[0].numel())
     ratios = pool_powers(cells.scan) / typical.power
     level = _noise_level(ratios[-1].clamp(min=1)) if is_tight else _level_in_mosaic(ratios)
     excess = pool_powers(cells.loss) / (typical.loss * level)
@@ -127,8 +133,9 @@ def erased_tissue(
     else:
         richness = (cells.scan / typical.power)[1:3].mean(0, keepdim=True)
         is_tissue = _has_structure(cells).maximum(_ramp(pool_powers(richness) / level, RICHNESS_RANGE))
-        # The least fraction is returned evenly, or noise would be left in patches.
-        fractions = (is_tissue * _returned_fractions(excess)).maximum(typical.least_returned)
+        fractions = is_tissue * _returned_fractions(excess)
+        if not has_neighbours:  # the least fraction is returned evenly, or noise would be left in patches
+            fractions = fractions.maximum(typical.least_returned)
         gains = (fractions * _ramp(richness, PLAINNESS_RANGE)).nan_to_num(0)
     if not gains.any():
         return scan.new_zeros(()).expand(height, width)
@@ -143,13 +150,13 @@ def erased_tissue(
 
 def typical_of_probes(scan: Tensor, restored: Tensor, scale: int, slice_cells: int) -> TypicalCell:
     """Return the typical cell of a scan that consists of probes from a slice with `slice_cells` cells."""
-    return _typical_cell(_cell_powers(*_as_measured(scan, restored, scale)), slice_cells)
+    return _typical_cell(_cell_powers(*_as_measured(scan, restored, scale)), scale, slice_cells)
 
 
-def _typical_cell(cells: CellPowers, slice_cells: int) -> TypicalCell:
+def _typical_cell(cells: CellPowers, scale: int, slice_cells: int) -> TypicalCell:
     """Return what is typical of some cells."""
     powers, losses = pool_powers(cells.scan), pool_powers(cells.loss)
-    is_usable = has_noise(powers[-1].where(_representative_cells(cells), torch.nan))
+    is_usable = has_noise(powers[-1].where(_representative_cells(cells, scale), torch.nan))
     powers, losses = (each.where(is_usable, torch.nan).flatten(1) for each in (powers, losses))
     power = powers.nanquantile(0.5, 1)[:, None, None]
     # Dark regions have less noise, so the loss is also taken as if all cells had the typical level.
@@ -162,18 +169,18 @@ def _typical_cell(cells: CellPowers, slice_cells: int) -> TypicalCell:
     return TypicalCell(power, loss.maximum(MIN_TYPICAL_LOSS * power), least_returned)
 
 
-def _representative_cells(cells: CellPowers) -> Tensor:
+def _representative_cells(cells: CellPowers, scale: int) -> Tensor:
     """Return which cells show the noise of the specimen: those with clear structure, if there are enough.
 
     A ground may have another noise, or none. Its sharp edge would pass for fine noise, beside which the real
-    noise looks like tissue.
+    noise looks like tissue. But super-resolution sharpens clear structure, whose loss is then too low.
     """
     level = cells.scan[-1]
     is_imaged = ~_dilate(level <= EPSILON, EDGE_CELLS)
     is_tissue = is_imaged & (cells.left[0] > cells.removed[0])
     typical_level = level.where(is_tissue, torch.nan).nanquantile(TYPICAL_QUANTILE)
     is_tissue &= ~_dilate(cells.left[-1] > SHARP_EDGE_LEVEL * typical_level, 1)
-    return is_tissue if is_tissue.sum() >= MIN_TISSUE_CELLS else is_imaged
+    return is_tissue if scale == 1 and is_tissue.sum() >= MIN_TISSUE_CELLS else is_imaged
 
 
 def _dilate(mask: Tensor, radius: int) -> Tensor:

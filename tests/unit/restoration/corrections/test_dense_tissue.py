@@ -188,6 +188,23 @@ def test_coarse_grain_that_is_kept_in_part_is_not_left_in_patches():
     assert shares.min() > 0.6 * shares.max()
 
 
+def test_close_slices_show_that_heavy_coarse_noise_is_no_tissue(request):
+    random = np.random.default_rng(0)
+    truth = 128 + 25 * grain(random, (96, 96), 4)
+    stack = np.float32(truth + 35 * grain(random, (5, 96, 96), 0.85))
+    error = (emdiffuse.restore(stack, neighbours=True)[2] - truth).std()
+    request.getfixturevalue("without_bound")
+    assert error < 1.05 * (emdiffuse.restore(stack, neighbours=True)[2] - truth).std()
+
+
+def test_super_resolution_cleans_the_resin_around_a_cell():
+    random, shape = np.random.default_rng(0), (160, 160)
+    truth = np.full(shape, 190.0)
+    truth[:96, :96] = 140 + 15 * grain(random, (96, 96), 2)
+    scan = np.float32(gaussian_filter(truth, 1) + 10 * grain(random, shape, 0.6))
+    assert emdiffuse.restore(scan, "emdiffuse-r")[224:, 200:].std() < 7
+
+
 @pytest.mark.slow
 def test_real_cloud_that_fills_a_crop_is_not_wiped(real_data):
     stack = np.asarray(emdiffuse.open(real_data / "more/vnc_vesicle_cloud_4x384.tif"))[:3, 98:226, 198:326]
