@@ -34,7 +34,7 @@ rule train:
         arguments=arguments("train"),
         launch=launch_options,
     shell:
-        "emdiffuse --log {log:q} --job {output:q} --threads {threads} train {params.arguments:q} {params.launch}"
+        "emdiffuse --log {log:q} --job {output:q} --threads {threads} train {params.launch} {params.arguments:q}"
 
 
 rule import_weights:
