@@ -23,7 +23,8 @@ IGNORED_KEYS = {
     "only_if_better": "a trained model is used only where it beats the pretrained one, unless its result is "
     "scored or calibrated",
     "training.feed": "patches are always read as they are needed",
-    "patches.restorer": "the planes are always restored by the pretrained vemdiffuse",
+    "patches.restorer": "the planes are always restored by the pretrained vemdiffuse; keep the key for a "
+    "finished model, which would otherwise be trained again",
 }
 """The keys without which the same work is done, each with what happens."""
 

@@ -43,6 +43,13 @@ def test_removed_key_is_named_once(text, key, caplog):
     assert f"'{key.rpartition('.')[2]}':" not in str(json_schema())
 
 
+def test_warning_says_that_removing_the_restorer_repeats_a_training(caplog):
+    with_key = opened(MODEL % "patches: {restorer: vemdiffuse@9}")
+    (message,) = caplog.messages
+    assert with_key.models != opened(MODEL % "patches: {}").models
+    assert "trained again" in message
+
+
 def test_denoiser_of_single_scans_is_named_when_its_configuration_is_opened(caplog):
     opened("models: {mine: {task: emdiffuse-n, datasets: [a]}}")
     (message,) = caplog.messages
