@@ -279,7 +279,7 @@ class Training(Section):
     optimizer: Literal["adamw", "muon"] = added_field(
         "adamw",
         description="`muon` orthogonalises the update of each convolution (Jordan et al. 2024), which "
-        "learns more per step; other weights are trained by AdamW.",
+        "learns more per step; other weights are trained by AdamW. A project takes it by default.",
     )
 
     @property

@@ -53,7 +53,7 @@ def warn_of_removed_keys(values: dict[str, Any], config: Entries, where: str) ->
         if key in written:
             logger.warning("%s: `%s` now only keeps finished work; for new work, %s", where, key, remedy)
     for name in filter(config.learns_from_single_scans, config.models):
-        message = "%s: the pretrained model replaces '%s' unless that is trained already, as %s"
+        message = "%s: the pretrained model replaces '%s' unless its training has begun, as %s"
         logger.warning(message, where, name, SINGLE_SCANS)
 
 

@@ -27,7 +27,7 @@ from emdiffuse.runtime.errors import ConfigError
 
 
 class Enhancement(Request):
-    """How a file is restored: a `Request`, with the fields that are described there."""
+    """How a file is restored; most of its fields are keywords of `emdiffuse.restore`."""
 
 
 def _parse_numbers(name: str, value: Any, *counts: int) -> tuple[float, ...]:
