@@ -356,15 +356,15 @@ def decide(
 ) -> None:
     """Choose the steps and models for a volume, from its instrument and voxel size."""
     from emdiffuse.decision.in_project import ProjectRequest, decide_restoration
-    from emdiffuse.registration.stacks.alignment_check import slice_distance
+    from emdiffuse.restoration.planning.slice_distance import slice_distance_in_store
 
     request = parse(ProjectRequest, settings, "restoration")
     if request.fallbacks:
-        from emdiffuse.enhance.choosing import judge  # loads PyTorch
+        from emdiffuse.enhance.choosing import judge  # loads the checks
 
-        decide_restoration(dataset, request, run, out, slice_distance, judge)
+        decide_restoration(dataset, request, run, out, slice_distance_in_store, judge)
     else:
-        decide_restoration(dataset, request, run, out, slice_distance)
+        decide_restoration(dataset, request, run, out, slice_distance_in_store)
 
 
 @app.command(rich_help_panel=STAGES_PANEL)

@@ -12,11 +12,17 @@ from pathlib import Path
 from pydantic import Field
 
 from emdiffuse.config import Dataset, Sampler, layout
-from emdiffuse.config.instruments import IF_NEEDED, Instrument, has_gaps
+from emdiffuse.config.instruments import IF_NEEDED, Instrument
 from emdiffuse.config.names import Name
 from emdiffuse.config.settings import Section, added_field
 from emdiffuse.config.shipped import ModelRef, model_in_folder, model_ref, name_or_successor
-from emdiffuse.decision.decision import SHIPPED_DENOISER, SHIPPED_GAP_FILLER, DefaultModels, decide
+from emdiffuse.decision.decision import (
+    SHIPPED_DENOISER,
+    SHIPPED_GAP_FILLER,
+    DefaultModels,
+    are_distant,
+    decide,
+)
 from emdiffuse.decision.record import ModelChoice, SavedDecision, Verdict
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision
@@ -147,7 +153,7 @@ def decide_restoration(
         filler=models.get(request.default_filler or "", SHIPPED_GAP_FILLER),
     )
     survey = _survey_of(volume, request)
-    if survey.stack and not has_gaps(survey.factor):
+    if survey.stack and not are_distant(survey.factor):
         survey = replace(survey, estimated_factor=find_distance(volume))
 
     def decision_for(request: ProjectRequest) -> Decision[Request]:

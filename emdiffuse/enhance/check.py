@@ -60,9 +60,9 @@ from emdiffuse.evaluation.checks.stack_denoising import DenoisedStack, StackGain
 from emdiffuse.imaging.fill import with_mean_for_nan
 from emdiffuse.models.description import read_description
 from emdiffuse.models.importing import shipped_version
-from emdiffuse.registration.stacks.alignment_check import slice_distance
 from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.planning.probes import MIN_WINDOW_SIDE, ProbeWindow, spread_windows
+from emdiffuse.restoration.planning.slice_distance import slice_distance_in_store
 from emdiffuse.restoration.running.conditions import denoising_slices, neighbourhood
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import filter_messages
@@ -233,7 +233,7 @@ def _survey_of_store(volume: Volume) -> InputSurvey:
     """Return whether a dataset of a project is a stack, and how far apart its slices are."""
     if len(_usable_slices(volume)) < 2:
         return InputSurvey()
-    return InputSurvey(stack=True, estimated_factor=slice_distance(volume))
+    return InputSurvey(stack=True, estimated_factor=slice_distance_in_store(volume))
 
 
 def measure_noise(

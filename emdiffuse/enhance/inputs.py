@@ -44,12 +44,12 @@ from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.intensities.counts import use_float32_for_low_counts
 from emdiffuse.config import Dataset, anisotropy_factor
 from emdiffuse.config.extensions import stem_of
-from emdiffuse.config.instruments import IF_NEEDED, has_gaps, searches_large_rotations
+from emdiffuse.config.instruments import IF_NEEDED, searches_large_rotations
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source, source_text
 from emdiffuse.config.voxel_sizes import complete_voxel_size
-from emdiffuse.decision.decision import decide
+from emdiffuse.decision.decision import are_distant, decide
 from emdiffuse.decision.request import ascii_name
 from emdiffuse.decision.steps import Decision, Denoise, Enlarge
 from emdiffuse.decision.survey import survey_source
@@ -131,7 +131,7 @@ class OpenedInput:
         _, is_pixel_known = self.known
         pixel_size = min(self.size[1:]) if is_pixel_known else None
         self.survey = survey_source(raw, factor, pixel_size, has_spacing=all(self.known))
-        if self.survey.stack and not has_gaps(factor):
+        if self.survey.stack and not are_distant(factor):
             self.survey = _with_estimated_spacing(self.survey, raw)
 
         # Decide on the steps, and check that the input suits them.
@@ -381,10 +381,10 @@ def _pixel_size_with_positions(source: Source, settings: Enhancement) -> tuple[f
 
 
 def _with_estimated_spacing(survey: InputSurvey, source: Source) -> InputSurvey:
-    """Return the survey of a stack that states no gaps, with the spacing that its images suggest."""
-    from emdiffuse.registration.stacks.spacing import spacing_for_denoising  # loads OpenCV
+    """Return the survey of a stack of supposedly close slices, with the distance that its images suggest."""
+    from emdiffuse.restoration.planning.slice_distance import slice_distance  # loads OpenCV and PyTorch
 
-    return replace(survey, estimated_factor=spacing_for_denoising(source, survey.factor))
+    return replace(survey, estimated_factor=slice_distance(source, survey.factor))
 
 
 def _voxel_size(

@@ -21,7 +21,7 @@ class InputSurvey:
     * uneven, missing: whether the slices have stated positions, and whether some are absent or left out.
     * pixel_size: in nanometers, if it is known. It is used only to describe the steps, not to choose them.
     * has_spacing: whether the distance between the slices is known in nanometers.
-    * estimated_factor: how far apart the slices of a stack without gaps really lie, if that is known.
+    * estimated_factor: how far apart slices that are said to be close lie for a denoiser, if that is known.
     """
 
     stack: bool = False

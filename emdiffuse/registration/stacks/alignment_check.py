@@ -32,7 +32,6 @@ from emdiffuse.registration.stacks.solving import SolverSettings, can_be_judged,
 from emdiffuse.registration.stacks.spacing import (
     contradicting_spacing,
     spacing_for_alignment,
-    spacing_for_denoising,
 )
 from emdiffuse.registration.stacks.stack_figure import draw_quality
 from emdiffuse.runtime.errors import DataError
@@ -177,12 +176,6 @@ def quality_report(volume: Volume, quality: AlignmentQuality) -> dict[str, Any]:
     """Return the content of the quality file."""
     dataset = volume.facts.dataset or volume.path.name.split(".")[0]
     return {"program": PROGRAM, "dataset": dataset, **quality, "doubt": _doubt_about_spacing(volume)}
-
-
-def slice_distance(volume: Volume) -> float:
-    """Return the `spacing_for_denoising` of a store; images without a spacing have cubic voxels."""
-    z, _, x = volume.voxel_size
-    return spacing_for_denoising(CachedVolume(volume), z / x)
 
 
 def _doubt_about_spacing(volume: Volume) -> str:

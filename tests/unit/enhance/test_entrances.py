@@ -84,6 +84,17 @@ def test_project_denoises_a_stack_without_an_instrument_as_enhance_does(specimen
     np.testing.assert_array_equal(restored, emdiffuse.restore(path, voxel_size=(10, 10, 10)))
 
 
+@pytest.mark.parametrize("spacing", [40, 60])
+def test_entrances_agree_on_a_clean_volume_with_large_voxels(spacing, specimen, tmp_path):
+    binned = np.uint8(specimen[:28].reshape(7, 4, 46, 4, 46, 4).mean((1, 3, 5)))
+    tifffile.imwrite(path := tmp_path / "a.tif", binned)
+    options = ["--instrument", "fib-sem", "--voxel-size", f"{spacing},40,40"]
+    run("enhance", path, tmp_path / "out.tif", *options)
+    written = tifffile.imread(tmp_path / "out.tif")
+    np.testing.assert_array_equal(project(tmp_path / "run", "--raw", path, *options), written)
+    assert errors(written[:1], binned[:1]) < 0.06 * binned.std()
+
+
 @pytest.mark.parametrize(("step", "uses_neighbours"), [(1, True), (10, False)])
 def test_images_of_a_stack_are_denoised_by_their_distance_and_compared(
     step, uses_neighbours, specimen, tmp_path

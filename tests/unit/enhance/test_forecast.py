@@ -153,10 +153,10 @@ def test_only_a_small_stack_is_read_whole_for_its_faults(monkeypatch):
     values[1, 0, 0] = np.nan
     tifffile.imwrite("faulty.tif", values, photometric="minisblack")
     monkeypatch.setattr(forecast, "MAX_FULL_READ_BYTES", 5 * 32 * 40 * 4 - 1)
-    forecast_of("faulty.tif", factor=3).check_voxels()
+    forecast_of("faulty.tif", factor=4).check_voxels()
     monkeypatch.setattr(forecast, "MAX_FULL_READ_BYTES", 5 * 32 * 40 * 4)
     with pytest.raises(DataError, match="slice 1"):
-        forecast_of("faulty.tif", factor=3).check_voxels()
+        forecast_of("faulty.tif", factor=4).check_voxels()
 
 
 def test_output_cannot_be_created_below_a_file():

@@ -129,6 +129,7 @@ CALLERS = {
     "restoration/running/prediction.py": "emdiffuse-n",
     "restoration/running/prepared.py": "neighbours",
     "restoration/running/removal_probes.py": "measures the bound",
+    "restoration/planning/slice_distance.py": "only measures",
     "enhance/choosing.py": "adapt",
     "training/sections.py": "makes the input of a network",
 }

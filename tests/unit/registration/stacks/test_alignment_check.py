@@ -20,8 +20,8 @@ from emdiffuse.registration.stacks.alignment_check import (
     check_stack,
     needs_alignment,
     quality_report,
-    slice_distance,
 )
+from emdiffuse.registration.stacks.spacing import spacing_for_denoising
 from emdiffuse.runtime.errors import AccessError, DataError
 from emdiffuse.stores.volume import open_volume
 
@@ -269,7 +269,7 @@ def test_spacing_without_gaps_is_estimated_and_that_of_a_volume_doubted(
         np.random.default_rng(0).normal(size=(13, 100, 120)), 3, output=np.float32, mode="wrap"
     )
     volume = open_volume(write_volume(tmp_path / "v.ome.zarr", isotropic[:9:3], size, kind=kind))
-    assert slice_distance(volume) == distance
+    assert spacing_for_denoising(alignment_check.CachedVolume(volume), size[0] / size[2]) == distance
     assert quality_report(volume, {})["doubt"].removeprefix("the slices are ") == doubt
 
 
