@@ -51,6 +51,10 @@ COARSE_TOLERANCE = 1.6
 """Excess that such a scan may lose, raised to `COARSE_EXPONENT`, if its finest band is all noise."""
 MIN_COARSE_FRACTION = 0.1
 """Fraction that it always gets back, as grainy tissue looks like noise everywhere."""
+COARSE_PLAINNESS_RANGE = (0.1, 0.2)
+"""Its coarse power, relative to the typical one, between which a cell turns from resin into tissue."""
+COARSE_STRUCTURE_RANGE = (0.5, 1.0)
+"""The same for the coarse power that is left, relative to that removed."""
 DEBLURRING_ROUNDS = 2
 """Rounds of back-projection that recover the measured pixels from their enlargement."""
 NOISIER_LEVELS = (1.15, 2.3)
@@ -116,7 +120,7 @@ def erased_tissue(
     * typical: None if the scan is a whole slice, from which it is then taken.
     * scale: the factor by which the scan was enlarged for the model.
     * is_tight: whether to apply the tighter bound for coarse scans.
-    * has_neighbours: whether close slices took part, which tell a coarse grain from dense tissue.
+    * has_neighbours: whether other slices took part in the result; see `_typical_cell`.
     """
     height, width = scan.shape
     top, left = typical.offset if typical else (0, 0)
@@ -124,18 +128,17 @@ def erased_tissue(
         scan, restored = F.pad(torch.stack([scan, restored]), (left, 0, top, 0), mode="replicate")
     scan, restored = _as_measured(scan, restored, scale)
     cells = _cell_powers(scan, restored)
-    typical = typical or _typical_cell(cells, scale, slice_cells=cells.loss[0].numel())
+    typical = typical or _typical_cell(cells, cells.loss[0].numel(), has_neighbours)
     ratios = pool_powers(cells.scan) / typical.power
     level = _noise_level(ratios[-1].clamp(min=1)) if is_tight else _level_in_mosaic(ratios)
     excess = pool_powers(cells.loss) / (typical.loss * level)
     if is_tight:
-        gains = _coarse_fractions(excess, typical).nan_to_num(0)
+        gains = (_coarse_fractions(excess, typical) * _is_clear_of_resin(cells, typical)).nan_to_num(0)
     else:
         richness = (cells.scan / typical.power)[1:3].mean(0, keepdim=True)
         is_tissue = _has_structure(cells).maximum(_ramp(pool_powers(richness) / level, RICHNESS_RANGE))
-        fractions = is_tissue * _returned_fractions(excess)
-        if not has_neighbours:  # the least fraction is returned evenly, or noise would be left in patches
-            fractions = fractions.maximum(typical.least_returned)
+        # The least fraction is returned evenly, or noise would be left in patches.
+        fractions = (is_tissue * _returned_fractions(excess)).maximum(typical.least_returned)
         gains = (fractions * _ramp(richness, PLAINNESS_RANGE)).nan_to_num(0)
     if not gains.any():
         return scan.new_zeros(()).expand(height, width)
@@ -148,15 +151,20 @@ def erased_tissue(
     return tissue[top : top + height, left : left + width]
 
 
-def typical_of_probes(scan: Tensor, restored: Tensor, scale: int, slice_cells: int) -> TypicalCell:
+def typical_of_probes(
+    scan: Tensor, restored: Tensor, scale: int, slice_cells: int, has_neighbours: bool
+) -> TypicalCell:
     """Return the typical cell of a scan that consists of probes from a slice with `slice_cells` cells."""
-    return _typical_cell(_cell_powers(*_as_measured(scan, restored, scale)), scale, slice_cells)
+    return _typical_cell(_cell_powers(*_as_measured(scan, restored, scale)), slice_cells, has_neighbours)
 
 
-def _typical_cell(cells: CellPowers, scale: int, slice_cells: int) -> TypicalCell:
-    """Return what is typical of some cells."""
+def _typical_cell(cells: CellPowers, slice_cells: int, has_neighbours: bool) -> TypicalCell:
+    """Return what is typical of some cells.
+
+    Only a small slice may be all dense tissue, and its neighbours would tell that from a coarse grain.
+    """
     powers, losses = pool_powers(cells.scan), pool_powers(cells.loss)
-    is_usable = has_noise(powers[-1].where(_representative_cells(cells, scale), torch.nan))
+    is_usable = has_noise(powers[-1].where(_representative_cells(cells), torch.nan))
     powers, losses = (each.where(is_usable, torch.nan).flatten(1) for each in (powers, losses))
     power = powers.nanquantile(0.5, 1)[:, None, None]
     # Dark regions have less noise, so the loss is also taken as if all cells had the typical level.
@@ -165,22 +173,23 @@ def _typical_cell(cells: CellPowers, scale: int, slice_cells: int) -> TypicalCel
     colour = loss[1] / loss[3].clamp(min=EPSILON)
     is_coarse = _ramp(colour, CLOUD_COLOURS) - _ramp(colour, ENLARGED_COLOURS)
     doubt = _ramp(loss[0] / power[0], CLOUD_LOSSES) * is_coarse
-    least_returned = doubt[None] * (CLOUD_FRACTION if slice_cells <= MAX_CLOUD_CELLS else 0)
+    may_be_cloud = slice_cells <= MAX_CLOUD_CELLS and not has_neighbours
+    least_returned = doubt[None] * CLOUD_FRACTION * may_be_cloud
     return TypicalCell(power, loss.maximum(MIN_TYPICAL_LOSS * power), least_returned)
 
 
-def _representative_cells(cells: CellPowers, scale: int) -> Tensor:
+def _representative_cells(cells: CellPowers) -> Tensor:
     """Return which cells show the noise of the specimen: those with clear structure, if there are enough.
 
     A ground may have another noise, or none. Its sharp edge would pass for fine noise, beside which the real
-    noise looks like tissue. But super-resolution sharpens clear structure, whose loss is then too low.
+    noise looks like tissue.
     """
     level = cells.scan[-1]
     is_imaged = ~_dilate(level <= EPSILON, EDGE_CELLS)
     is_tissue = is_imaged & (cells.left[0] > cells.removed[0])
     typical_level = level.where(is_tissue, torch.nan).nanquantile(TYPICAL_QUANTILE)
     is_tissue &= ~_dilate(cells.left[-1] > SHARP_EDGE_LEVEL * typical_level, 1)
-    return is_tissue if scale == 1 and is_tissue.sum() >= MIN_TISSUE_CELLS else is_imaged
+    return is_tissue if is_tissue.sum() >= MIN_TISSUE_CELLS else is_imaged
 
 
 def _dilate(mask: Tensor, radius: int) -> Tensor:
@@ -225,12 +234,23 @@ def _coarse_fractions(excess: Tensor, typical: TypicalCell) -> Tensor:
 
     Its vesicles are as fine as noise, so even its typical loss is partly tissue. The cleaner its finest band,
     the less it may lose, and the result for a clean scan averages to the measured pixels.
-    The model leaves such tissue as blank as resin, so resin gets no exception.
     """
     noise_fraction = (typical.loss / typical.power)[-1]
     tolerance = COARSE_TOLERANCE * noise_fraction.square()
     fractions = (1 - tolerance / excess**COARSE_EXPONENT).clamp(min=MIN_COARSE_FRACTION)
     return fractions.where(excess > 0, 0)  # what a model has sharpened stays so
+
+
+def _is_clear_of_resin(cells: CellPowers, typical: TypicalCell) -> Tensor:
+    """Return from 0 to 1 whether a coarse scan shows structure in each cell, and in all cells around it.
+
+    Resin is plain in both the scan and the result; vesicles can be so in the result alone. The edge of a
+    specimen counts as resin, or it would get a coat of noise.
+    """
+    is_rich = _ramp(cells.scan[:1] / typical.power[:1], COARSE_PLAINNESS_RANGE)
+    is_kept = _ramp(cells.left[:1] / (cells.removed[:1] + EPSILON), COARSE_STRUCTURE_RANGE)
+    is_resin = 1 - is_rich.maximum(is_kept)
+    return 1 - F.max_pool2d(is_resin, 3, stride=1, padding=1)
 
 
 def _has_structure(cells: CellPowers) -> Tensor:

@@ -117,7 +117,7 @@ class RemovalProbes:
         with after_each_evaluation(lambda: None) if self.model.description.native else nullcontext():
             scan, result = scan_and_result(self.model, stack, self.sampler)
         slice_cells = prod(ceil(length / self.cell) for length in self.shape)
-        return typical_of_probes(scan, result, self.scale, slice_cells)
+        return typical_of_probes(scan, result, self.scale, slice_cells, has_neighbours=len(slices) > 1)
 
     def _probe_boxes(self, z: int, block: Box) -> list[list[Box]]:
         """Return the probes of a block, row by row."""

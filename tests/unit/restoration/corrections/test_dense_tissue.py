@@ -206,6 +206,17 @@ def test_super_resolution_cleans_the_resin_around_a_cell():
 
 
 @pytest.mark.slow
+def test_super_resolution_keeps_a_real_cloud_beside_noisy_resin(real_data):
+    section = np.asarray(emdiffuse.open(real_data / "more/vnc_vesicle_cloud_4x384.tif"))[1]
+    scan = 200 + 9 * grain(np.random.default_rng(0), (192, 448), 0.5)
+    scan[:, :192] = block_means(np.float32(section), 2)
+    images = scan, block_means(np.float32(emdiffuse.restore(np.float32(scan), "emdiffuse-r")), 2)
+    before, after = (gaussian_filter(each, 0.7) - gaussian_filter(each, 1.75) for each in images)
+    cloud = np.s_[62:95, 100:180]
+    assert np.sum((before * after)[cloud]) > 0.85 * np.sum(before[cloud] ** 2)
+
+
+@pytest.mark.slow
 def test_real_cloud_that_fills_a_crop_is_not_wiped(real_data):
     stack = np.asarray(emdiffuse.open(real_data / "more/vnc_vesicle_cloud_4x384.tif"))[:3, 98:226, 198:326]
     restored = emdiffuse.restore(stack, instrument="serial-sections", factor=5, align=False)
