@@ -356,15 +356,15 @@ def decide(
 ) -> None:
     """Choose the steps and models for a volume, from its instrument and voxel size."""
     from emdiffuse.decision.in_project import ProjectRequest, decide_restoration
-    from emdiffuse.restoration.planning.slice_distance import slice_distance_in_store
+    from emdiffuse.restoration.planning.stack_survey import compare_stored_slices
 
     request = parse(ProjectRequest, settings, "restoration")
     if request.fallbacks:
         from emdiffuse.enhance.choosing import judge  # loads the checks
 
-        decide_restoration(dataset, request, run, out, slice_distance_in_store, judge)
+        decide_restoration(dataset, request, run, out, compare_stored_slices, judge)
     else:
-        decide_restoration(dataset, request, run, out, slice_distance_in_store)
+        decide_restoration(dataset, request, run, out, compare_stored_slices)
 
 
 @app.command(rich_help_panel=STAGES_PANEL)

@@ -140,6 +140,11 @@ def are_distant(distance: float) -> bool:
     return distance >= DISTANT_FACTOR
 
 
+def has_useful_neighbours(survey: InputSurvey) -> bool:
+    """Return whether the slices of an input are denoised with their neighbours by default."""
+    return survey.stack and not are_distant(survey.slice_distance) and not survey.has_unshared_tissue
+
+
 def is_volume(request: Request, model: ModelRef, is_stack: bool) -> bool:
     """Return whether an input is treated as a volume, rather than as separate images."""
     description = read_description(model)
@@ -215,7 +220,7 @@ def _shows_denoised_slices(request: Request, filler: ModelRef) -> bool:
 def _uses_neighbours(request: Request, survey: InputSurvey) -> bool:
     if request.sampler.neighbours is not None or request.alone:
         return bool(request.sampler.neighbours)
-    return survey.stack and not are_distant(survey.slice_distance)
+    return has_useful_neighbours(survey)
 
 
 def _denoise_images(request: Request, survey: InputSurvey, model: ModelRef) -> Denoise:

@@ -20,7 +20,6 @@ from emdiffuse.decision.decision import (
     SHIPPED_DENOISER,
     SHIPPED_GAP_FILLER,
     DefaultModels,
-    are_distant,
     decide,
 )
 from emdiffuse.decision.record import ModelChoice, SavedDecision, Verdict
@@ -30,6 +29,7 @@ from emdiffuse.decision.trained_models import refusal, verdict_of_training
 from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.readers.tissue import with_tissue_mask
+from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.mentions import announce
@@ -42,8 +42,8 @@ from emdiffuse.version import __version__
 
 Judge = Callable[[Volume, ModelRef, Decision[Request], Decision[Request]], Verdict]
 """Tests a trained model on a volume, given the steps with it and the steps without it."""
-DistanceFinder = Callable[[Volume], float]
-"""Returns the distance in pixels between the slices of a store."""
+SliceComparer = Callable[[InputSurvey, Volume], InputSurvey]
+"""Adds to the survey of a store what a comparison of its slices shows."""
 
 UNHASHED_FIELDS = {"dataset", "overrule_test"}
 """The fields of a request that its hash leaves out. `overrule_test` concerns only a specimen that refuses."""
@@ -133,7 +133,7 @@ def decide_restoration(
     request: ProjectRequest,
     run: Path,
     out: Path,
-    find_distance: DistanceFinder,
+    compare_slices: SliceComparer,
     judge: Judge | None = None,
 ) -> None:
     """Decide how a registered volume is restored by the models of a `run`, and write ``steps.json``.
@@ -153,8 +153,11 @@ def decide_restoration(
         filler=models.get(request.default_filler or "", SHIPPED_GAP_FILLER),
     )
     survey = _survey_of(volume, request)
-    if survey.stack and not are_distant(survey.factor):
-        survey = replace(survey, estimated_factor=find_distance(volume))
+    acquired = layout.acquired_store(source.parent.parent, name)
+    try:
+        survey = compare_slices(survey, open_volume(acquired))  # `enhance` also compares unaligned slices
+    except StoreError:  # that store was cleaned away
+        survey = compare_slices(survey, volume)
 
     def decision_for(request: ProjectRequest) -> Decision[Request]:
         return decide(request.as_request(models.__getitem__), survey, defaults)

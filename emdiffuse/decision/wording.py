@@ -77,6 +77,8 @@ def _describe_denoising(step: Denoise, model: ModelRef, request: Request, survey
         return f"denoise the image {method}"
     if step.neighbours:
         method += ", using their neighbours"
+    elif survey.has_unshared_tissue:
+        method += ", each alone, as they differ in their finest tissue"
     if step.slices == "noisy":
         return f"denoise the noisy slices {method}, and keep the clean ones"
 

@@ -32,10 +32,10 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.decision.decision import (
     SHIPPED_DENOISER,
-    are_distant,
     correction_for,
     decide,
     filling_steps,
+    has_useful_neighbours,
     only_denoising,
 )
 from emdiffuse.decision.steps import Decision, Denoise, Enlarge, Step
@@ -62,7 +62,7 @@ from emdiffuse.models.description import read_description
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.planning.probes import MIN_WINDOW_SIDE, ProbeWindow, spread_windows
-from emdiffuse.restoration.planning.slice_distance import slice_distance_in_store
+from emdiffuse.restoration.planning.stack_survey import compare_stored_slices
 from emdiffuse.restoration.running.conditions import denoising_slices, neighbourhood
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import filter_messages
@@ -225,7 +225,7 @@ def _with_shipped_denoiser(volume: Volume, decision: EnhancementDecision) -> Enh
     """Return the steps with which the user would denoise the same data without training."""
     shipped = _with_shipped_model(decision, "emdiffuse-n")
     survey = decision.survey or _survey_of_store(volume)
-    neighbours = survey.stack and not are_distant(survey.slice_distance)
+    neighbours = has_useful_neighbours(survey)
     return replace(shipped, steps=(replace(decision.denoising, neighbours=neighbours),))
 
 
@@ -233,7 +233,7 @@ def _survey_of_store(volume: Volume) -> InputSurvey:
     """Return whether a dataset of a project is a stack, and how far apart its slices are."""
     if len(_usable_slices(volume)) < 2:
         return InputSurvey()
-    return InputSurvey(stack=True, estimated_factor=slice_distance_in_store(volume))
+    return compare_stored_slices(InputSurvey(stack=True), volume)
 
 
 def measure_noise(
@@ -379,7 +379,7 @@ def _gain_in_stack(
 ) -> StackGain | None:
     """Estimate the gain of the restoration over Gaussian filters, if the slices are close enough."""
     survey = decision.survey or _survey_of_store(volume)
-    if volume.array.shape[0] < 3 or are_distant(survey.slice_distance):
+    if volume.array.shape[0] < 3 or not has_useful_neighbours(survey):
         return None
     texture = _texture_test(volume, decision)
 

@@ -8,7 +8,6 @@ Voxel sizes are (z, y, x) in nanometers. For a volume the ratio z/y must be know
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
 from fractions import Fraction
 from functools import cached_property
 from math import prod
@@ -49,7 +48,7 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source, source_text
 from emdiffuse.config.voxel_sizes import complete_voxel_size
-from emdiffuse.decision.decision import are_distant, decide
+from emdiffuse.decision.decision import decide, has_useful_neighbours
 from emdiffuse.decision.request import ascii_name
 from emdiffuse.decision.steps import Decision, Denoise, Enlarge
 from emdiffuse.decision.survey import survey_source
@@ -70,7 +69,6 @@ from emdiffuse.runtime.paths import without_folders
 from emdiffuse.stores.context import require_several_slices
 from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.provenance import digest
-from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import Volume
 from emdiffuse.writers import VolumeFormat, require_writable
 from emdiffuse.writers.stamps import Stamp, make_stamp
@@ -131,8 +129,10 @@ class OpenedInput:
         _, is_pixel_known = self.known
         pixel_size = min(self.size[1:]) if is_pixel_known else None
         self.survey = survey_source(raw, factor, pixel_size, has_spacing=all(self.known))
-        if self.survey.stack and not are_distant(factor):
-            self.survey = _with_estimated_spacing(self.survey, raw)
+        if has_useful_neighbours(self.survey):
+            from emdiffuse.restoration.planning.stack_survey import compare_slices  # loads OpenCV and PyTorch
+
+            self.survey = compare_slices(self.survey, raw, factor)
 
         # Decide on the steps, and check that the input suits them.
         decision = decision or decide(settings, self.survey)
@@ -378,13 +378,6 @@ def _pixel_size_with_positions(source: Source, settings: Enhancement) -> tuple[f
         source, stated, settings.override, images=False, square=not settings.reading.square_pixels
     )
     return y, x
-
-
-def _with_estimated_spacing(survey: InputSurvey, source: Source) -> InputSurvey:
-    """Return the survey of a stack of supposedly close slices, with the distance that its images suggest."""
-    from emdiffuse.restoration.planning.slice_distance import slice_distance  # loads OpenCV and PyTorch
-
-    return replace(survey, estimated_factor=slice_distance(source, survey.factor))
 
 
 def _voxel_size(

@@ -21,7 +21,8 @@ class InputSurvey:
     * uneven, missing: whether the slices have stated positions, and whether some are absent or left out.
     * pixel_size: in nanometers, if it is known. It is used only to describe the steps, not to choose them.
     * has_spacing: whether the distance between the slices is known in nanometers.
-    * estimated_factor: how far apart slices that are said to be close lie for a denoiser, if that is known.
+    * estimated_factor: how far apart the slices of a stack without gaps really lie, if that is known.
+    * has_unshared_tissue: whether close slices were found to differ in their finest tissue, and not in noise.
     """
 
     stack: bool = False
@@ -31,6 +32,7 @@ class InputSurvey:
     pixel_size: float | None = None
     has_spacing: Annotated[bool, added_field(False)] = False
     estimated_factor: Annotated[float | None, added_field(None)] = None
+    has_unshared_tissue: Annotated[bool, added_field(False)] = False
 
     @property
     def slice_distance(self) -> float:

@@ -1,11 +1,12 @@
 """Run the stages of a project in this process, without Snakemake."""
 
 import contextlib
+from pathlib import Path
 
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
-from emdiffuse.config import read_config
+from emdiffuse.config import layout, read_config
 from emdiffuse.project.completion import complete_config
 
 
@@ -24,12 +25,14 @@ def run_stages(folder):
         for name, model in config.models.items():
             run("import-weights", model.weights, "--task", model.task, "--out", f"experiments/{name}/best")
         survey = ["--survey"] * config.has_slices(item.dataset)
-        run("acquire", item.dataset, "a.ome.zarr", *survey, "--settings", dataset.for_conversion())
+        acquired = layout.acquired_store(Path("results"), item.dataset)
+        aligned = layout.registered_store(Path("results"), item.dataset)
+        run("acquire", item.dataset, acquired, *survey, "--settings", dataset.for_conversion())
         alignment = dataset.alignment.canonical()
-        run("register", "a.ome.zarr", "b.ome.zarr", "b.json", "b.png", "--settings", alignment)
-        run("decide", "b.ome.zarr", ".", "steps.json", "--settings", config.request_of(item).canonical())
+        run("register", acquired, aligned, "b.json", "b.png", "--settings", alignment)
+        run("decide", aligned, ".", "steps.json", "--settings", config.request_of(item).canonical())
         settings = ["--settings", item.canonical(), "--decision", "steps.json"]
-        run("plan", "b.ome.zarr", f"experiments/{item.model}/best", "out/plan.json", *settings)
+        run("plan", aligned, f"experiments/{item.model}/best", "out/plan.json", *settings)
         for worker in ("2-of-2", "1-of-2"):
             run("restore", "out/plan.json", "--worker", worker)
         run("stitch", "out/plan.json")

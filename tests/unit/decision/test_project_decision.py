@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -51,7 +52,13 @@ def decide(tmp_path, monkeypatch, caplog):
             Path("a.zarr"), np.zeros((2, 1, 1), np.uint8), (spacing, 5, 5), dataset="cell", **dict(facts)
         )
         chosen = request(default_denoiser="n", default_filler="v", **keys)
-        decide_restoration(Path("a.zarr"), chosen, tmp_path, OUT, lambda _: distance, judge)
+
+        def compare_slices(survey, volume):
+            """Take any pixel that is not black for unshared tissue."""
+            survey = replace(survey, has_unshared_tissue=bool(volume.array[:].any()))
+            return replace(survey, estimated_factor=distance if survey.factor == 1 else None)
+
+        decide_restoration(Path("a.zarr"), chosen, tmp_path, OUT, compare_slices, judge)
         return read_decision(OUT)
 
     return run
@@ -223,6 +230,14 @@ def test_images_of_a_stack_use_their_neighbours_if_they_are_close(
     shutil.copy(model_folder("emdiffuse-n") / "model.json", layout.model(tmp_path, "own_n"))
     saved = decide(facts={"kind": "images"}, distance=distance, dataset=dataset, denoiser="own_n")
     assert (saved.model, saved.chain[-1].neighbours) == ("own_n", uses_neighbours)
+
+
+def test_slices_are_compared_before_their_alignment_while_that_store_exists(decide):
+    acquired = layout.acquired_store(Path(), "cell")
+    write_volume(acquired, np.ones((2, 1, 1), np.uint8), (5, 5, 5), dataset="cell")
+    assert not decide(5).chain[-1].neighbours
+    shutil.rmtree(acquired)
+    assert decide(5).chain[-1].neighbours
 
 
 @pytest.mark.parametrize("facts", [{"missing": [1]}, {"positions": [0, 7]}, {"survey": InputSurvey(True, 8)}])

@@ -116,7 +116,7 @@ LIMITS = {
 """The least fraction that is kept of each landmark; for the last two, the least gain in dB."""
 OTHER_LIMITS = {
     # Super-resolution takes a coarse grain for tissue.
-    ("emdiffuse-r", "empty resin"): 0,
+    ("emdiffuse-r", "empty resin"): 1.5,
     ("emdiffuse-r", "noisier tile"): 0,
     # A sample adds grain on purpose.
     ("a sample", "empty resin"): 7,
@@ -129,7 +129,7 @@ CALLERS = {
     "restoration/running/prediction.py": "emdiffuse-n",
     "restoration/running/prepared.py": "neighbours",
     "restoration/running/removal_probes.py": "measures the bound",
-    "restoration/planning/slice_distance.py": "only measures",
+    "restoration/planning/stack_survey.py": "only measures",
     "enhance/choosing.py": "adapt",
     "training/sections.py": "makes the input of a network",
 }

@@ -1,17 +1,21 @@
-"""Find how far apart the slices of a stack lie for a denoiser, which uses only close neighbours.
+"""Compare the slices of a stack, to find out whether they should be denoised with their neighbours.
 
-The comparison of neighbours takes whatever they do not share for noise. In a clean volume with large voxels,
-such as a binned one, that is the finest tissue. The denoiser of single images knows tissue by its shapes, and
-finds such slices clean. They then count as distant, whatever their spacing.
+That denoising takes whatever the slices do not share for noise. In a clean volume with large voxels, such as
+a binned one, this is the finest tissue. The denoiser of single images knows tissue by its shapes, and finds
+such slices clean.
 """
+
+from dataclasses import replace
 
 import numpy as np
 import torch
 from torch import Tensor
 
+from emdiffuse.config.instruments import has_gaps
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.boxes import expand
 from emdiffuse.core.tiles import TILE_MULTIPLE
-from emdiffuse.decision.decision import DISTANT_FACTOR, SHIPPED_DENOISER, are_distant
+from emdiffuse.decision.decision import SHIPPED_DENOISER, has_useful_neighbours
 from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.models.inference import load_cached_model
 from emdiffuse.models.neighbours.wiener import WienerFilter
@@ -20,33 +24,42 @@ from emdiffuse.registration.stacks.alignment_check import CachedVolume
 from emdiffuse.registration.stacks.spacing import spacing_for_denoising
 from emdiffuse.restoration.corrections.denoising import denoise
 from emdiffuse.restoration.running.conditions import neighbourhood
+from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import Volume
 
 WINDOW_COUNT = 3
 """Number of windows that are examined."""
 WINDOW_SIDE = 96
 """Side of a window in pixels."""
+FIELD_RADIUS = 512
+"""Distance from the centre of a slice within which they lie, so that little of a wide one is read."""
 MIN_SIDE = 32
 """Side below which a slice has too few pixels for a spectrum."""
 CONTRAST = 0.35
 """Standard deviation of a window for the network, whose images range from -1 to 1."""
-MIN_CONFIRMED_NOISE = 0.02
+OUTLIER_QUANTILE = 0.005
+"""Fraction of the pixels at either end that may be hot or dead."""
+MIN_CONFIRMED_NOISE = 0.06
 """Fraction of the unshared power that the denoiser of images must remove, for that power to count as noise.
 
-Binned, clean tissue measures up to 0.01. With voxels of 10 nm, even a light, coarse noise measures 0.04.
+Binned, clean tissue measures up to 0.01 in SEM, and 0.05 in TEM. A coarse noise that is weaker than the
+tissue can measure as little, and then stays.
 """
 
 
-def slice_distance(source: Source, stated: float) -> float:
-    """Return the distance in pixels that decides how slices are denoised; an unknown one is `stated` as 1."""
-    spacing = spacing_for_denoising(source, stated)
-    return spacing if are_distant(spacing) or not _has_unshared_tissue(source) else DISTANT_FACTOR
+def compare_slices(survey: InputSurvey, source: Source, spacing: float) -> InputSurvey:
+    """Return a survey with what the images say about slices whose stated `spacing` in pixels is small."""
+    if survey.stack and not has_gaps(survey.factor):
+        survey = replace(survey, estimated_factor=spacing_for_denoising(source, spacing))
+    if has_useful_neighbours(survey):
+        survey = replace(survey, has_unshared_tissue=_has_unshared_tissue(source))
+    return survey
 
 
-def slice_distance_in_store(volume: Volume) -> float:
-    """Return the `slice_distance` of a store; images without a spacing have cubic voxels."""
+def compare_stored_slices(survey: InputSurvey, volume: Volume) -> InputSurvey:
+    """Apply `compare_slices` to a store; images without a spacing have cubic voxels."""
     z, _, x = volume.voxel_size
-    return slice_distance(CachedVolume(volume), z / x)
+    return compare_slices(survey, CachedVolume(volume), z / x)
 
 
 def _has_unshared_tissue(source: Source) -> bool:
@@ -56,8 +69,10 @@ def _has_unshared_tissue(source: Source) -> bool:
         return False
     missing = set(source.missing)
     slices = [z for z in range(depth) if z not in missing]
+    centre = tuple(slice(side // 2, side // 2) for side in sides)
+    field = expand(centre, FIELD_RADIUS, sides)
     fractions = []
-    for z, y, x in central_windows(source.voxels, slices, WINDOW_SIDE, WINDOW_COUNT):
+    for z, y, x in central_windows(source.voxels, slices, WINDOW_SIDE, WINDOW_COUNT, field):
         nearby = neighbourhood(z, depth)
         images = np.nan_to_num(source.read(nearby.start, nearby.stop, y, x)).astype(np.float32)
         others = [n - nearby.start for n in nearby if n != z and n not in missing]
@@ -70,6 +85,9 @@ def _confirmed_noise(stack: Tensor) -> float:
     """Return the power that is removed from the first slice alone, relative to its noise in the stack."""
     height, width = (side - side % TILE_MULTIPLE for side in stack.shape[1:])
     stack = stack[:, :height, :width]
+    low, high = np.quantile(stack.numpy(), (OUTLIER_QUANTILE, 1 - OUTLIER_QUANTILE))
+    margin = (high - low) / 2
+    stack = stack.clamp(low - margin, high + margin)
     deviation, mean = torch.std_mean(stack[0])
     if not deviation:
         return 1.0
