@@ -18,6 +18,7 @@ from emdiffuse.core.tiles import TILE_MULTIPLE
 from emdiffuse.decision.decision import SHIPPED_DENOISER, has_useful_neighbours
 from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.models.inference import load_cached_model
+from emdiffuse.models.neighbours.fusion import GAIN_RAMP_DB
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.readers.base import Source
 from emdiffuse.registration.stacks.alignment_check import CachedVolume
@@ -39,11 +40,11 @@ CONTRAST = 0.35
 """Standard deviation of a window for the network, whose images range from -1 to 1."""
 OUTLIER_QUANTILE = 0.005
 """Fraction of the pixels at either end that may be hot or dead."""
-MIN_CONFIRMED_NOISE = 0.06
+MIN_CONFIRMED_NOISE = (0.06, 0.015)
 """Fraction of the unshared power that the denoiser of images must remove, for that power to count as noise.
 
-Binned, clean tissue measures up to 0.01 in SEM, and 0.05 in TEM. A coarse noise that is weaker than the
-tissue can measure as little, and then stays.
+The first holds if the neighbours promise no gain, as in binned TEM sections, which measure up to 0.05. The
+second holds if they do; binned, clean FIB-SEM measures up to 0.01, and a coarse noise mostly 0.02 or more.
 """
 
 
@@ -71,18 +72,18 @@ def _has_unshared_tissue(source: Source) -> bool:
     slices = [z for z in range(depth) if z not in missing]
     centre = tuple(slice(side // 2, side // 2) for side in sides)
     field = expand(centre, FIELD_RADIUS, sides)
-    fractions = []
+    evidence = []
     for z, y, x in central_windows(source.voxels, slices, WINDOW_SIDE, WINDOW_COUNT, field):
         nearby = neighbourhood(z, depth)
         images = np.nan_to_num(source.read(nearby.start, nearby.stop, y, x)).astype(np.float32)
         others = [n - nearby.start for n in nearby if n != z and n not in missing]
         stack = torch.from_numpy(images[[z - nearby.start, *others]])
-        fractions.append(_confirmed_noise(stack))
-    return bool(fractions and np.median(fractions) < MIN_CONFIRMED_NOISE)
+        evidence.append(_evidence_of_noise(stack))
+    return bool(evidence and np.median(evidence) < 1)
 
 
-def _confirmed_noise(stack: Tensor) -> float:
-    """Return the power that is removed from the first slice alone, relative to its noise in the stack."""
+def _evidence_of_noise(stack: Tensor) -> float:
+    """Return the power that is removed from the first slice alone, relative to `MIN_CONFIRMED_NOISE`."""
     height, width = (side - side % TILE_MULTIPLE for side in stack.shape[1:])
     stack = stack[:, :height, :width]
     low, high = np.quantile(stack.numpy(), (OUTLIER_QUANTILE, 1 - OUTLIER_QUANTILE))
@@ -94,4 +95,6 @@ def _confirmed_noise(stack: Tensor) -> float:
     stack = CONTRAST * (stack - mean) / deviation
     denoiser = load_cached_model(model_folder(SHIPPED_DENOISER.name), "cpu")
     removed = stack[0] - denoise(denoiser, stack[0])
-    return float(removed.var()) / WienerFilter(stack).level ** 2
+    wiener = WienerFilter(stack)
+    required = np.interp(wiener.gain, GAIN_RAMP_DB, MIN_CONFIRMED_NOISE) * wiener.level**2
+    return float(removed.var() / required)

@@ -7,6 +7,7 @@ from helpers import write_volume
 from scipy.ndimage import gaussian_filter
 
 import emdiffuse
+from emdiffuse.imaging.resampling import block_means
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.restoration.planning.stack_survey import compare_slices, compare_stored_slices
 from emdiffuse.stores.survey import InputSurvey
@@ -73,3 +74,19 @@ def test_coarse_noise_in_real_tissue_is_still_removed_by_the_neighbours(real_dat
     stack = np.float32(truth + 0.4 * truth.std() * noise / noise.std())
     alone = relative_error(emdiffuse.restore(stack, neighbours=False)[3], truth[3])
     assert relative_error(emdiffuse.restore(stack)[3], truth[3]) < 0.9 * alone
+
+
+@pytest.mark.slow
+def test_real_binned_sections_keep_their_vesicles(real_data):
+    sections = np.float32(tifffile.imread(real_data / "more/vnc_vesicle_cloud_4x384.tif"))
+    stack = np.stack([block_means(section, 3) for section in sections])
+    restored = emdiffuse.restore(stack, "emdiffuse-n", voxel_size=(46, 13.8, 13.8))
+    assert relative_error(restored[2], stack[2]) < 0.15
+
+
+@pytest.mark.slow
+def test_coarse_noise_in_a_real_binned_volume_is_not_taken_for_tissue(real_data):
+    volume = binned(tifffile.imread(real_data / "more/medulla_validation_far_250.tif", key=range(18)), 2)
+    noise = gaussian_filter(np.random.default_rng(0).normal(size=volume.shape), (0, 0.8, 0.8))
+    stack = np.float32(volume + 10 * noise / noise.std())
+    assert not compare_slices(InputSurvey(stack=True), ArraySource(stack), 1).has_unshared_tissue
