@@ -17,7 +17,7 @@ dependencies:
       - "argparse-dataclass==2.0.0"
       - "atomicwrites==1.4.1 ; platform_machine != 'aarch64'"
       - "attrs==26.2.0"
-      - "cachetools==8.0.5"
+      - "cachetools==8.0.6"
       - "certifi==2026.10.19.post1"
       - "cffi==2.1.1 ; platform_machine != 'aarch64' and platform_python_implementation != 'PyPy'"
       - "chardet==7.9.0"
