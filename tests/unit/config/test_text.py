@@ -19,11 +19,9 @@ from emdiffuse.config.text import (
 )
 from emdiffuse.runtime.errors import ConfigError
 
-LETTERS = st.text(
-    st.characters(
-        codec="utf-8", exclude_categories=["Cs", "Cc"], exclude_characters="\u0085\ufeff\u2028\u2029"
-    )
-)
+SPECIAL = "\u0085\ufeff\u2028\u2029\xa0"
+"""What YAML takes for layout, and the no-break space, which is refused beside a key."""
+LETTERS = st.text(st.characters(codec="utf-8", exclude_categories=["Cs", "Cc"], exclude_characters=SPECIAL))
 SINGLE = st.none() | st.booleans() | st.integers(-(10**9), 10**9) | st.floats(-1e6, 1e6) | LETTERS
 VALUES = st.recursive(
     SINGLE, lambda v: st.lists(v, max_size=3) | st.dictionaries(LETTERS, v, max_size=3), max_leaves=12

@@ -135,11 +135,8 @@ def test_constant_regions_and_pure_noise_are_empty(specimen):
             assert detect_structure(image)[0].mean() < 0.02
 
 
-KEEPS_LIGHT_NOISE = pytest.mark.xfail(reason="it takes this scan for a clean one; see its card", strict=True)
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("model", ["emdiffuse-n", pytest.param("emdiffuse-r", marks=KEEPS_LIGHT_NOISE)])
+@pytest.mark.parametrize("model", ["emdiffuse-n", "emdiffuse-r"])
 def test_posterior_mean_of_an_image_is_smooth_in_resin_and_only_marked(mussel, tmp_path, model):
     """This is the default of the shipped models; with `texture`, empty regions stay smooth too."""
     images = write_volume(

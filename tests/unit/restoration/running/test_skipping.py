@@ -106,6 +106,7 @@ def test_shipped_models_skip_the_canvas_around_a_tiny_clipped_specimen(computed,
     values = np.full((3, 1024, 1024), canvas, np.uint8)
     values[:, :64, :64] = np.clip(2.0 * simulated.tissue((3, 64, 64), 0) - 128, 0, 255)
     restored = emdiffuse.restore(values, model, tile=128, **options)
+    computed.clear()  # the survey has looked at the specimen
     assert (restored[1, 512:, 512:] == canvas).all() and not computed
     assert restored[1, :64, :64].std() > 20 and computed
 
