@@ -12,6 +12,7 @@ from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.checks.left_out import LeftOutSlice
 from emdiffuse.evaluation.checks.removed import measure_removal
+from emdiffuse.evaluation.checks.stack_denoising import StackGain
 from emdiffuse.evaluation.earlier_forms import upgrade_check
 from emdiffuse.evaluation.metrics.structures import membrane_overlap
 from emdiffuse.evaluation.report.verdicts import full_verdict, plain_verdict, result_gains
@@ -58,7 +59,7 @@ def noise_checks(specimen):
     filters = [lambda image, s=s: gaussian_filter(image, s) for s in (0.3, 0.6, 1, 2, 4)]
     filters.append(lambda image: clean + 0.1 * (image - clean))
     removals = [measure_removal(window, scan, denoise, reference) for denoise in filters]
-    stacks = [None, *({"volume": 1, "gaussian_2d": -2, "gaussian_3d": g} for g in (-1, 0, 1.5, 1.604, 4.1))]
+    stacks = [None, *(StackGain(decibels, 3) for decibels in (2, 1, -0.5, -0.604, -3.1))]
     return [
         NoiseCheck("scan", "emdiffuse-n", (removal,), gains, neighbours)
         for removal, gains, neighbours in product(removals, stacks, (False, True))
@@ -89,9 +90,10 @@ def test_verdict_on_denoising_follows_from_the_printed_figures(noise_checks):
             assert "Gaussian" not in result.conclusion and result.noise_removed < 0.25
             continue
         figures = read_figures(str(result))
-        assert len(figures) == 2 and read_claims(result.conclusion) == figures, str(result)
+        assert len(figures) == len(result.comparisons), str(result)
+        assert read_claims(result.conclusion) == figures, str(result)
         assert result_gains(result.as_json()) == result.comparisons
-    assert {result.outcome for result in noise_checks} == {"better", "worse", "same", "mixed", "ineffective"}
+    assert {result.outcome for result in noise_checks} == {"better", "worse", "same", "good", "ineffective"}
 
 
 def test_verdict_against_ground_truth_follows_from_the_printed_figures():

@@ -37,6 +37,7 @@ from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime import journal
 from emdiffuse.runtime.errors import DataError, OutputError
+from emdiffuse.runtime.files.additions import MANIFEST
 from emdiffuse.stores import array, cells, record
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import discard_provenance
@@ -154,6 +155,8 @@ class Project:
         for name in ("acquired.ome.zarr", "restored.ome.zarr"):
             ours, theirs = (content(each.store.parent / name) for each in (self, new))
             ours = {path: values for path, values in ours.items() if "labels" not in path.parts}
+            for files in (ours, theirs):  # the manifest lists the arrays in the order of their creation
+                files[Path(MANIFEST)] = set(files[Path(MANIFEST)].splitlines())
             assert sorted(ours) == sorted(theirs)
             assert [path for path in ours if ours[path] != theirs[path]] == []
 

@@ -85,6 +85,8 @@ def test_planning_for_a_model_of_clean_slices_reads_no_pixels(noise, is_denoised
     tifffile.imwrite(tmp_path / "a.tif", values, photometric="minisblack")
     acquire(tmp_path / "a.tif", (30, 10, 10), tmp_path / "a.ome.zarr", "a")
     monkeypatch.delattr(Array, "__getitem__")
+    # The warning of unfamiliar noise reads three windows, whatever the size of the volume.
+    monkeypatch.setattr("emdiffuse.restoration.planning.planner.warn_if_noisy", lambda *arguments: None)
     settings = Restoration(dataset="a", model="m", sampler={"denoise_first": True})
     model = model_folder(own("clean-filler"))
     plan = make_plan(tmp_path / "a.ome.zarr", model, settings, tmp_path / "out" / "plan.json")

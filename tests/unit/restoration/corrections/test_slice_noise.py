@@ -99,7 +99,7 @@ def test_blank_or_tiny_slice_has_no_noise_ratio(stack):
 def test_resin_beside_clean_tissue_is_not_denoised():
     slices = np.pad(sections()[:4], ((0, 0), (0, 0), (0, 800)), constant_values=sections().mean())
     plan, _ = measured(np.random.default_rng(0).normal(slices, 1).astype(np.float32))
-    assert plan.trust == 1 and plan.denoiser is None
+    assert plan.trust == 1 and not np.any(plan.denoised) and not np.any(plan.replaced)
 
 
 def partly_noisy(count, noisy_slices):
