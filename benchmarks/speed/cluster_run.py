@@ -39,10 +39,8 @@ from benchmarks.support.slurm_jobs import Monitor
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
 from emdiffuse.config import read_config
-from emdiffuse.project.estimation.capacity import Capacity
-from emdiffuse.project.estimation.estimate import estimate
-from emdiffuse.project.estimation.speed import SpeedTrials
-from emdiffuse.project.estimation.stage_costs import StageCost, stage_costs
+from emdiffuse.costs.speed import measure_speed
+from emdiffuse.project.estimation.estimate import Estimate, StageCost
 from emdiffuse.project.rules import PARENT_RULES
 from emdiffuse.stores.array import SHARD_SHAPE, Array
 
@@ -50,8 +48,8 @@ CLUSTER = Path(__file__).parents[2] / "tests" / "cluster" / "cluster.sh"
 INSTRUMENT, VOXEL_SIZE = "serial-sections", (10 * FACTOR, 10, 10)
 NOISE, SHIFT, DEGREES, RESIN = 12, 4, 0.1, 170
 """Standard deviations of the noise, the shifts and the rotations, and the grey level of resin."""
-WORKERS, SAMPLE_SECONDS, DOWNTIME = 2, 2.0, 40
-"""Nodes of the cluster, time between samples, and seconds for which the killed node stays away."""
+SAMPLE_SECONDS, DOWNTIME = 2.0, 40
+"""Time between samples, and seconds for which the killed node stays away."""
 RESULT = "results/restored/*/*/restored.ome.zarr"
 REGION = (4, 96, 96)
 """Half the shape of a region that is compared."""
@@ -158,19 +156,22 @@ def measure(folder: Path, gigavoxels: float, side: int, linear: bool) -> None:
     """Print the results of one run."""
     write_slices(folder / "raw", gigavoxels, side)
     project = create_project(folder, linear)
-    trials = SpeedTrials("cpu")
+    speed = measure_speed("cpu")
     with chdir(project):
-        work = estimate(read_config(Path("config.yaml")))
-        estimates = stage_costs(work, trials, Capacity(WORKERS, WORKERS))
+        work = Estimate(read_config(Path("config.yaml")), speed=speed)
+        estimates = work.stages()
     with timed() as elapsed:
         monitor, disk = run_workflow(project)
-    seconds, costs = print_stages(monitor, estimates, work.restorations[0].memory), estimates.values()
+    seconds, costs = (
+        print_stages(monitor, estimates, work.memory(work.config.restorations[0])),
+        estimates.values(),
+    )
     (store,) = project.glob(RESULT)
     table = Table(" x ".join(map(str, Array(store / "restored" / "0").shape)), "measured", "estimate")
     table.row("CPU time (min)", seconds / 60, sum(cost.cpu for cost in costs) / 60)
     table.row("wall time (min)", elapsed.wall / 60, sum(cost.wall for cost in costs) / 60)
     table.row("peak disk use (GB)", disk / 1e9, sum(cost.bytes for cost in costs) / 1e9)
-    table.row("time of a core, relative to the reference machine", trials.slowness)
+    table.row("time of a core, relative to the reference machine", speed.host)
     if linear:
         (exported,) = project.glob("results/exported/*-linear.tif")
         table.row("exported file (GB)", exported.stat().st_size / 1e9)

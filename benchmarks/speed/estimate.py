@@ -28,13 +28,10 @@ def disk_use() -> int:
 
 def main(config: Path, *, workers: int = 2) -> None:
     from emdiffuse.config import read_config
-    from emdiffuse.project.estimation.capacity import Capacity
-    from emdiffuse.project.estimation.estimate import estimate
-    from emdiffuse.project.estimation.speed import SpeedTrials
-    from emdiffuse.project.estimation.stage_costs import stage_costs
+    from emdiffuse.costs.speed import measure_speed
+    from emdiffuse.project.estimation.estimate import Estimate
 
-    capacity = Capacity(workers, workers)
-    stages = stage_costs(estimate(read_config(config)), SpeedTrials("cpu"), capacity).values()
+    stages = Estimate(read_config(config), speed=measure_speed("cpu"), workers=workers).stages().values()
     command = [
         "snakemake",
         "--snakefile",

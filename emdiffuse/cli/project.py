@@ -235,30 +235,16 @@ def estimate(
 
     The figures are for profiles/slurm if that names a partition or an account, and else for profiles/local.
     """
+    from emdiffuse.costs.speed import measure_speed
     from emdiffuse.project.estimation import summary
-    from emdiffuse.project.estimation.capacity import Capacity, read_capacity, usual_profile
-    from emdiffuse.project.estimation.estimate import estimate as estimate_work
-    from emdiffuse.project.estimation.speed import SpeedTrials
-    from emdiffuse.project.estimation.stage_costs import stage_costs
-    from emdiffuse.runtime import machine
+    from emdiffuse.project.estimation.estimate import Estimate
 
     if config.is_dir():
         config /= "config.yaml"
-    work = estimate_work(read_config(config), [config.parent])
     folder = config.parent if (config.parent / "profiles").is_dir() else Path()
-    megabytes = max((cost.memory["restore"] for cost in work.restorations), default=0)
-    capacity = read_capacity(usual_profile(folder), megabytes)
-    restores_on_cores = capacity and capacity.on_cluster and "restore" not in capacity.gpu_rules
-    trials = SpeedTrials("cpu" if restores_on_cores else device)
-    cores = machine.available_cores()
-    capacity = capacity or Capacity(cores, cores)
-    gpus = max(len(machine.gpu_names()), 1) if trials.gpu_cores and not capacity.on_cluster else 0
-    if 0 < gpus < capacity.workers:  # further workers would only share the GPUs
-        capacity = dataclasses.replace(capacity, workers=gpus, is_set=False)
-    if workers:
-        capacity = dataclasses.replace(capacity, jobs=workers, workers=workers, is_set=False)
-    stages = stage_costs(work, trials, capacity)
-    echo(summary.format_estimate(work, stages, capacity, trials.gpu_cores, card or ()))
+    work = Estimate(read_config(config), folder, measure_speed(device), workers, [config.parent])
+    stages = work.stages()
+    echo(summary.format_estimate(work, stages, card or ()))
     if warning := summary.disk_warning(stages, folder):
         logger.warning("%s", warning)
 

@@ -8,7 +8,7 @@ class RuleProfile(NamedTuple):
 
     * start: CPU seconds that a job needs to start, including Snakemake's own.
     * part_of: for a rule that does only a part of a stage, the rule that finishes this stage.
-    * minutes: least time that an ungrouped job requests; otherwise see `estimation.costs`.
+    * minutes: least time that an ungrouped job requests; otherwise see `estimation.workload`.
     * megabytes: memory that each process requests, unless a plan states it.
     * is_threaded: whether the threads of a job share its work, so that more of them shorten it.
     """

@@ -26,6 +26,7 @@ FOUNDATIONS = {
     "stores",
     "imaging",
     "decision",
+    "costs",
     "config",
     "runtime",
     "core",

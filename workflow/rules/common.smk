@@ -18,6 +18,7 @@ if (SOURCE / "pyproject.toml").is_file():
 import emdiffuse
 from emdiffuse.config import layout
 from emdiffuse.config.registry import announce_plugins
+from emdiffuse.project.estimation.workload import DEFAULT_LIMITS
 from emdiffuse.project.running.cluster.containers import configure_apptainer
 from emdiffuse.project.running.cluster.gpus import gpu_count
 from emdiffuse.project.running.events import scheduled_run
@@ -49,13 +50,10 @@ CONFIG = RUN.configure(config)
 if RUN.invocation.uses_containers:
     configure_apptainer(CONFIG, RUN.folder)
 announce_plugins(file for model in CONFIG.models.values() for file in model.plugins)
-# Numbers of workers, which profiles override with `set-scatter`. For `restore` and `stitch` this is the largest number,
-# and 0 leaves it to the size of the work. For `convert` and `align` it is the exact one, and 1 leaves it to the size.
-WORKERS = dict(convert=1, align=1, restore=2, stitch=0)
 
 
 scattergather:
-    **(WORKERS | RUN.invocation.declared(SCATTER_SECTION)),
+    **(DEFAULT_LIMITS | RUN.invocation.declared(SCATTER_SECTION)),
 
 
 # In the rules of a restoration, the wildcard `model` is its label: its `name`, or else that of its model.

@@ -17,12 +17,12 @@ import yaml
 from emdiffuse.config.sheet import EVERY_ROW
 from emdiffuse.config.shipped import SHIPPED_TASKS, shipped_model_for
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.costs.work import MAX_GPU_THREADS, cores_per_gpu
 from emdiffuse.project.creation.cluster import ClusterSettings
 from emdiffuse.project.creation.entries import GIVEN_DENOISER_ENTRY, MAX_SHIPPED_ZOOM, RestorationEntry
 from emdiffuse.project.creation.holding_out import held_out_names
 from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain
 from emdiffuse.project.creation.survey import RawData
-from emdiffuse.project.estimation.costs import MAX_GPU_THREADS, cores_per_gpu
 from emdiffuse.project.estimation.workload import MAX_MINUTES, MAX_OPENED_DATASETS
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import write_atomically

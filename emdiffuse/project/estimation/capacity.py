@@ -7,7 +7,8 @@ from typing import Any
 
 import yaml
 
-from emdiffuse.project.estimation import costs
+from emdiffuse.costs import work
+from emdiffuse.project.estimation import workload
 from emdiffuse.project.rules import GPU_RULES, RULES
 from emdiffuse.project.running.cluster.gpus import resources_of_rule
 from emdiffuse.project.running.cluster.sbatch import as_request
@@ -30,7 +31,7 @@ class Capacity:
     * jobs: the number of jobs.
     * workers: the number of workers that restore; `is_set` if `set-scatter` states it.
     * cores: those of each worker.
-    * gpu_rules: the rules whose jobs have a GPU on a cluster; on this machine, the trials show that.
+    * gpu_rules: the rules whose jobs have a GPU.
     * profile: the folder of the profile that all this comes from.
     """
 
@@ -51,32 +52,36 @@ def usual_profile(folder: Path) -> Path:
     return cluster if is_set_up else folder / "profiles" / "local"
 
 
-def read_capacity(profile: Path, megabytes: int = RULES["restore"].megabytes) -> Capacity | None:
-    """Return the capacity that a profile gives to a run, or None if there is no such profile.
-
-    `megabytes` is the memory that a process needs to restore.
-    """
+def read_capacity(profile: Path, has_gpu: bool = False) -> Capacity:
+    """Return the capacity that a profile gives to a run; `has_gpu` says if this machine computes on one."""
     options = _read_profile(profile)
-    if not options:
-        return None
     workers = _count(_section(options, "set-scatter").get("restore"))
     if options.get("executor") in (None, "local"):
         cores = _count(options.get("cores")) or machine.available_cores()
-        at_once = min(workers or costs.DEFAULT_CORES, cores)
-        return Capacity(cores, at_once, is_set=at_once == workers, profile=profile)
+        gpus = max(len(machine.gpu_names()), 1) if has_gpu else 0
+        at_once = min(workers or cores, gpus or cores)
+        capacity = Capacity(cores, at_once, is_set=at_once == workers, profile=profile if options else None)
+        return (
+            replace(capacity, cores=work.cores_per_gpu(cores, gpus), gpu_rules=GPU_RULES)
+            if gpus
+            else capacity
+        )
 
     # On a cluster, the site says whether its partitions have GPUs, and how many jobs may run.
     site = query_site()
     requests = {rule: _request(site, options, rule) for rule in (*GPU_RULES, "convert")}
     gpu_rules = tuple(rule for rule in GPU_RULES if requests[rule].gpus)
-    restoring = _sized_worker(site, options, requests["restore"], megabytes)
-    converting = replace(requests["convert"], cpus=costs.DEFAULT_CORES, memory_mb=RULES["convert"].megabytes)
+    restoring = _sized_worker(site, options, requests["restore"], RULES["restore"].megabytes)
+    converting = replace(
+        requests["convert"], cpus=workload.DEFAULT_CORES, memory_mb=RULES["convert"].megabytes
+    )
 
-    most = _count(options.get("jobs")) or costs.MAX_HELPERS
+    most = _count(options.get("jobs")) or workload.MAX_HELPERS
     jobs, allowed = (min(concurrent_jobs(site, job) or most, most) for job in (converting, restoring))
     if restoring.gpus and (gpus := _count(_section(options, "resources").get("gpu"))):
         allowed = min(allowed, max(gpus // restoring.gpus, 1))
-    at_once = min(workers or costs.default_worker_limit(allowed, bool(restoring.gpus)), allowed)
+    default = workload.MAX_GPU_WORKERS if restoring.gpus else allowed
+    at_once = min(workers or default, allowed)
     return Capacity(jobs, at_once, restoring.cpus, True, gpu_rules, at_once == workers, profile)
 
 
@@ -96,9 +101,9 @@ def _sized_worker(site: Site, options: Mapping[str, Any], request: JobRequest, m
     """Return the request of a worker that restores, with its cores and its memory."""
     cores = _count(_section(options, "set-threads").get("restore"))
     if request.gpus:
-        cores = cores or min(cores_per_gpu(site, request) or costs.DEFAULT_CORES, costs.MAX_GPU_THREADS)
-        megabytes = costs.gpu_worker_megabytes(megabytes, cores)
-    cores = cores or whole_node(site, request).get("cpu", costs.DEFAULT_CORES)
+        cores = cores or min(cores_per_gpu(site, request) or workload.DEFAULT_CORES, work.MAX_GPU_THREADS)
+        megabytes = workload.gpu_worker_megabytes(megabytes, cores)
+    cores = cores or whole_node(site, request).get("cpu", workload.DEFAULT_CORES)
     stated = _count(_own_resources(options, "restore").get("mem_mb"))
     return replace(request, cpus=cores, memory_mb=stated or megabytes)
 

@@ -1,219 +1,235 @@
-"""Count the work of a configuration for `emdiffuse estimate`.
+"""The time and the disk space of each stage of a project, from the `Workload` that its jobs will request.
 
-Voxels, tiles, shards and files are counted exactly, by the code that restores them, and skipped tiles are
-estimated. `stage_costs` turns the counts into time and disk space.
-
-* gap: the space between two real slices, which a model fills with generated ones.
-* tile: the part of a gap or an image that the network restores at once. It is skipped if it is blank (of one
-  constant value), or far from the tissue of a mask.
-* shard: one file of a Zarr array.
+A *stage* is a rule of the workflow. Times are seconds, and sizes are bytes.
 """
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from fractions import Fraction
-from math import ceil, prod
+from math import ceil, inf, prod
 from pathlib import Path
-
-import numpy as np
-from numpy.typing import NDArray
+from typing import NamedTuple
 
 from emdiffuse.acquisition.frames.sources import open_dataset, open_pair_image
 from emdiffuse.acquisition.pairs.layouts import dataset_pairs
-from emdiffuse.config import Config, Dataset, Restoration, anisotropy_factor
+from emdiffuse.config import Config, Dataset, Restoration, anisotropy_factor, layout
 from emdiffuse.config.paths import converted_store
-from emdiffuse.config.registry import import_plugins
-from emdiffuse.config.shipped import model_folder, name_or_successor
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.voxel_sizes import complete_voxel_size
-from emdiffuse.core.slice_grid import ImageStack, SliceGrid
+from emdiffuse.core.slice_grid import CONDITION_OFFSETS, ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
-from emdiffuse.imaging.uniform import uniform_value
-from emdiffuse.models.description import ModelDescription, read_description
-from emdiffuse.models.specs import UnetSpec
-from emdiffuse.project.completion import Project, complete_config
-from emdiffuse.project.estimation.costs import WorkSize
-from emdiffuse.project.estimation.workload import MAX_OPENED_DATASETS, known_description, likely_restorations
+from emdiffuse.costs import rates
+from emdiffuse.costs.work import MAX_GPU_THREADS, REFERENCE_SPEED, Speed, WorkSize, network_seconds
+from emdiffuse.models.description import ModelDescription
+from emdiffuse.project.completion import complete_config
+from emdiffuse.project.estimation import workload
+from emdiffuse.project.estimation.capacity import read_capacity, usual_profile
+from emdiffuse.project.jobs.listing import list_jobs
+from emdiffuse.project.rules import RULES
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrivals import LAST_COMPLETE, stacks_ending_at
-from emdiffuse.readers.base import Source
-from emdiffuse.readers.tissue import read_tissue_mask
-from emdiffuse.restoration.corrections.tissue_border import FADING_SLICES
 from emdiffuse.restoration.planning.footprint import memory_mb
 from emdiffuse.restoration.planning.grids import tile_axes
 from emdiffuse.restoration.planning.tile_size import fit_tiling
-from emdiffuse.restoration.running.skipping import occupied_tiles, tiles_near_tissue
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.array import Array, shard_shape
 from emdiffuse.stores.pairs import open_pairs
-from emdiffuse.stores.placement import GridStep, Placement
-from emdiffuse.stores.volume import open_volume
 
-MIN_SAMPLED_ROWS = 6
-"""Rows of tiles that are read if none holds a blank tile."""
-MAX_SAMPLED_ROWS = 48
-"""Most rows that are read otherwise."""
-MAX_SAMPLED_PIXELS = 2**28
-"""Most pixels that these rows may hold."""
-BLANK_SHARD_COST = 0.15
-"""Time to write and average blank shards, relative to others."""
-GOLDEN_RATIO_STEP = (5**0.5 - 1) / 2
-"""Irrational step that spreads any number of samples evenly over the rows."""
-SILVER_RATIO_STEP = 2**0.5 - 1
-"""The same for the slices; it differs so that the samples cover both axes."""
+TYPICAL_BYTES = {"import_weights": 20e6, "train": 100e6, "report": 12e6}
+"""The size of the results that do not grow with the data."""
+PYRAMID_FRACTION = {True: 1 / 7, False: 1 / 3}
+"""The size of the coarser levels relative to the finest, by whether z is halved too."""
+TRAINING_THREADS = 8
+"""Most threads that speed up a training."""
 
 
-@dataclass(frozen=True)
-class DatasetExtent:
+class DatasetExtent(NamedTuple):
     """The size of a dataset.
 
     * shape: (z, y, x).
-    * source: holds its pixels, or those from which it is derived.
+    * itemsize: bytes of a voxel.
     * size: voxel size (z, y, x) in nanometers, if known.
     * thickness: that of a slice, in slice spacings.
     """
 
     shape: tuple[int, int, int]
-    source: Source
-    size: tuple[float, float, float] | None
+    itemsize: int
+    size: tuple[float, float, float] | None = None
     thickness: float = 0.0
 
-    @property
-    def work(self) -> WorkSize:
-        """The size of the work on the dataset."""
-        return WorkSize(self.shape[0], prod(self.shape))
+
+class StageCost(NamedTuple):
+    """The time of a stage or a job on cores, on GPUs and by the clock, and the bytes that it adds."""
+
+    cpu: float
+    gpu: float
+    wall: float
+    bytes: float
 
 
-@dataclass(frozen=True)
-class RestorationCost:
-    """The work of a restoration.
-
-    * computed: fraction of the tiles that are not skipped.
-    * masked: whether there is a tissue mask.
-    """
-
-    item: Restoration
-    description: ModelDescription
-    extent: DatasetExtent
-    grid: BlockGrid
-    computed: float
-    masked: bool
-
-    @property
-    def slices(self) -> int:
-        """Most slices that one network evaluation generates, judging by the first 64 gaps."""
-        return max((len(self.grid.z.generated(gap)) for gap in range(min(self.grid.z.gaps, 64))), default=1)
-
-    @property
-    def tiles(self) -> int:
-        """Number of the tiles of all gaps or images that are computed."""
-        return max(round(self.computed * self.grid.z.gaps * self.grid.y.count * self.grid.x.count), 1)
-
-    @property
-    def evaluations(self) -> int:
-        """Number of network evaluations, each of one tile; using neighbouring slices takes one more."""
-        sampler = self.item.sampler
-        return self.tiles * (self.description.calls(sampler) + bool(sampler.neighbours))
-
-    @property
-    def pixels(self) -> int:
-        """Pixels of all tiles, including margins."""
-        return self.tiles * self.grid.y.tile * self.grid.x.tile
-
-    @property
-    def voxels(self) -> int:
-        """Number of voxels of the restored volume."""
-        return prod(self.grid.volume)
-
-    @property
-    def nonblank_fraction(self) -> float:
-        """Fraction of the voxels that are not blank canvas; around a mask there may be resin."""
-        return 1.0 if self.masked else self.computed
-
-    def work(self, network: float = 0) -> WorkSize:
-        """Return the size of the work; `network` is the seconds that the networks take per tile pixel."""
-        effort = max(self.nonblank_fraction, BLANK_SHARD_COST)
-        return WorkSize(
-            items=0,
-            voxels=effort * prod(self.extent.shape),
-            restored=effort * self.voxels,
-            network=network * self.pixels,
-        )
-
-    @property
-    def outputs(self) -> tuple[int, int]:
-        """The numbers of output arrays in the data type of the input, and in float32.
-
-        The first are the restored volume and, if it is calibrated, the lower and upper bounds of its
-        intervals. The second is the uncertainty map, if any.
-        """
-        return 1 + 2 * (self.item.calibration is not None), int(self.item.sampler.has_map)
-
-    @property
-    def shards(self) -> int:
-        """Number of shards of the finest level."""
-        shape = self.grid.volume
-        return prod(ceil(length / side) for length, side in zip(shape, shard_shape(shape), strict=True))
-
-    @property
-    def pyramid(self) -> float:
-        """Size of all levels relative to the finest; images and thick slices are only halved laterally."""
-        # The geometric series 1 + 1/8 + 1/64 + ... for three halved axes, and 1 + 1/4 + 1/16 + ... for two.
-        return 8 / 7 if self.description.fills_gaps else 4 / 3
-
-    @property
-    def memory(self) -> dict[str, int]:
-        """Memory of a worker in MB, by stage."""
-        return memory_mb(self.grid, 1 + self.item.sampler.has_map, self.description)
-
-
-@dataclass(frozen=True)
 class Estimate:
-    """The work of a configuration; `training_runs` describes the models that are to be trained."""
+    """The work of a configuration whose project lies in a `folder`, on machines of some `speed`.
 
-    config: Project
-    extents: dict[str, DatasetExtent]
-    restorations: tuple[RestorationCost, ...]
-    training_runs: dict[str, ModelDescription]
-
-
-@stacks_ending_at(LAST_COMPLETE)
-def estimate(config: Config, folders: Sequence[Path] = ()) -> Estimate:
-    """Count the work of a configuration.
-
-    For archived raw data, the converted store in the working directory or in `folders` is used.
+    * workers: the jobs that run at once, instead of those that the project's profile allows.
+    * stores: further folders in which archived raw data may have their converted store.
     """
-    config = complete_config(config)
-    import_plugins(file for model in config.models.values() for file in model.plugins)
-    extents = {name: _dataset_extent(config, name, folders) for name in config.datasets}
-    descriptions = {name: _model_description(config, name) for name in config.models}
-    restorations = tuple(
-        _restoration_cost(config, item, descriptions[item.model], extents[item.dataset], folders)
-        for item in likely_restorations(config)
-    )
-    training_runs = {name: descriptions[name] for name, model in config.models.items() if not model.weights}
-    return Estimate(config, extents, restorations, training_runs)
 
+    def __init__(
+        self,
+        config: Config,
+        folder: Path = Path(),
+        speed: Speed = REFERENCE_SPEED,
+        workers: int | None = None,
+        stores: Sequence[Path] = (),
+    ) -> None:
+        self.folder = folder
+        with stacks_ending_at(LAST_COMPLETE):
+            self.config = complete_config(config)
+            self.extents = {name: _dataset_extent(self.config, name, stores) for name in self.config.datasets}
+        self.grids = {item.key: self._grid(item) for item in self.config.restorations}
 
-def _model_description(config: Config, name: str) -> ModelDescription:
-    """Return the description of a model: as it will be trained, of its folder, or as it was published."""
-    from emdiffuse.training.state import network_spec
-
-    model = config.models[name]
-    if not model.weights:
-        start = known_description(config, name)
-        network = network_spec(model, residual_scale=1.0, initial=start.network if start else None)
-        return ModelDescription(
-            task=model.task, factors=model.factors, network=network, zoom=config.zoom(model)
+        capacity = read_capacity(usual_profile(folder), speed.has_gpu)
+        self.capacity = (
+            replace(capacity, jobs=workers, workers=workers, is_set=False) if workers else capacity
         )
-    folder = model_folder(name_or_successor(model.weights))
-    if folder.is_dir():
-        return read_description(folder)
-    task = TASKS[model.task]
-    spec = UnetSpec(in_channels=task.published_channels, slice_index=task.volumetric)
-    return ModelDescription(task=model.task, network=spec)
+        sizes = {name: WorkSize(each.shape[0], prod(each.shape)) for name, each in self.extents.items()}
+        limits = {
+            "restore": self.capacity.workers,
+            "stitch": 0 if capacity.on_cluster else self.capacity.jobs,
+        }
+        self.workload = workload.Workload(
+            self.config.datasets,
+            limits=workload.DEFAULT_LIMITS | limits,
+            gpu_cores=capacity.cores if "restore" in capacity.gpu_rules else 0,
+            on_cluster=capacity.on_cluster,
+            set_threads={"restore": capacity.cores},
+            speed=speed,
+            **workload.count_work(self.config, folder, sizes),
+        )
+
+    def stages(self) -> dict[str, StageCost]:
+        """Return the cost of each stage that has work, in the order of the pipeline."""
+        costs = defaultdict(list)
+        for rule, wildcards in self._jobs():
+            costs[rule].append(self._cost(rule, wildcards))
+        stages = {}
+        for rule in filter(costs.__contains__, RULES):
+            total = StageCost(*map(sum, zip(*costs[rule], strict=True)))
+            slots = self.capacity.workers if total.gpu or rule == "restore" else self.capacity.jobs
+            # On one machine, the threads of a job take the cores of others.
+            occupied = total.wall if total.gpu or self.capacity.on_cluster else total.cpu
+            stages[rule] = total._replace(wall=max(occupied / slots, *(job.wall for job in costs[rule])))
+        return stages
+
+    def memory(self, item: Restoration) -> dict[str, int]:
+        """Return the memory of a worker of a restoration in MB, by stage."""
+        network = workload.expected_network(self.config, item.model)
+        description = ModelDescription.model_construct(
+            task=self.config.models[item.model].task, network=network
+        )
+        return memory_mb(self.grids[item.key], 1 + item.sampler.has_map, description)
+
+    def reference_gpu_seconds(self) -> float:
+        """Return the time of all training and restoring on the card of the `rates`."""
+        work = replace(self.workload, gpu_cores=MAX_GPU_THREADS, speed=Speed(self.workload.speed.host))
+        restoring = (work.seconds(*job) for job in self._jobs() if job[0] == "restore")
+        trained = (name for name, model in self.config.models.items() if not model.weights)
+        return sum(restoring) + sum(
+            self._training_cost(name, work.speed, on_gpu=True).gpu for name in trained
+        )
+
+    def _jobs(self) -> Iterator[tuple[str, Mapping[str, str]]]:
+        """Yield the rule and the wildcards of each job and of its workers."""
+        for job in list_jobs(self.config, self.folder).values():
+            for rule in job.parts:
+                for share in self.workload.shares(rule, job.wildcards):
+                    yield rule, {**job.wildcards, "scatteritem": share or "1-of-1"}
+            yield job.rule, job.wildcards
+
+    def _cost(self, rule: str, wildcards: Mapping[str, str]) -> StageCost:
+        work = self.workload
+        if rule == "train":
+            return self._training_cost(wildcards["model"], work.speed, "train" in self.capacity.gpu_rules)
+        planned = workload.UNPLANNED
+        if rule == "restore":
+            plan = layout.plan(self.folder / layout.RESULTS, wildcards["dataset"], wildcards["model"])
+            planned = workload.Planned.read(plan)
+        seconds = work.seconds(rule, wildcards, planned)
+        stored = self._bytes(rule, wildcards) / int(wildcards.get("scatteritem", "1").rpartition("-")[2])
+        if rule == "restore" and work.gpu_cores:
+            return StageCost(seconds * work.gpu_cores, seconds, seconds, stored)
+        start = work.speed.host * RULES[rule].start
+        return StageCost(start + (seconds - start) * work.busy_threads(rule, wildcards), 0, seconds, stored)
+
+    def _training_cost(self, name: str, speed: Speed, on_gpu: bool) -> StageCost:
+        model = self.config.models[name]
+        training = model.training
+        network = workload.expected_network(self.config, name)
+        cost = rates.DETAIL_TRAINING_COST if getattr(network, "detail_channels", 0) else rates.TRAINING_COST
+        step = training.batch * model.patches.size**2 * cost * network_seconds(network)
+        limit = 60 * (training.minutes or inf) * len(training.rounds)
+        other = speed.host * RULES["train"].start
+        if on_gpu:
+            seconds = other + min(sum(training.rounds) * (speed.gpu * step + rates.GPU_STEP_SECONDS), limit)
+            return StageCost(seconds, seconds, seconds, TYPICAL_BYTES["train"])
+        capacity = self.capacity
+        threads = workload.DEFAULT_CORES if capacity.on_cluster else min(capacity.jobs, TRAINING_THREADS)
+        seconds = min(sum(training.rounds) * speed.network * step / threads, limit)
+        other += speed.host * rates.COMPARISON_SECONDS if training.init_from else 0
+        return StageCost(other + seconds * threads, 0, other + seconds, TYPICAL_BYTES["train"])
+
+    def _bytes(self, rule: str, wildcards: Mapping[str, str]) -> float:
+        """Return what a job, or all workers of its rule together, add to the disk."""
+        if rule == "patches":
+            model = self.config.models[wildcards["model"]]
+            # A patch has the real slices around a gap and the missing ones in it, or an input and a target.
+            planes = len(CONDITION_OFFSETS) + max(model.factors) - 1 if model.volumetric else 2
+            pixels = self.workload.size(f"/{wildcards['model']}").items * planes * model.patches.size**2
+            return 2 * pixels * rates.COMPRESSION  # in float16
+        if "dataset" not in wildcards:
+            return TYPICAL_BYTES.get(rule, 0)
+
+        dataset = self.config.datasets[wildcards["dataset"]]
+        extent = self.extents[wildcards["dataset"]]
+        measured = prod(extent.shape) * extent.itemsize
+        moves_voxels = not {"align", "flow"}.isdisjoint(workload.alignment_kinds(dataset))
+        if rule == workload.conversion_kind(dataset) or (rule == "register" and moves_voxels):
+            return (1 + dataset.holds_pairs) * measured * rates.COMPRESSION
+        if rule not in ("restore", "stitch", "export_result"):
+            return 0
+
+        items = self.config.restorations_of(wildcards["dataset"])
+        item = next(item for item in items if item.label == wildcards["model"])
+        voxels = prod(self.grids[item.key].volume)
+        if rule == "export_result":  # the results of a stack share its measured slices
+            has_measured_slices = self.config.has_slices(item.dataset) and item == items[0]
+            return voxels * extent.itemsize + has_measured_slices * measured
+        # Calibrated intervals add two bounds, and the uncertainty a map of float32.
+        voxel_bytes = (3 if item.calibration else 1) * extent.itemsize + 4 * item.sampler.has_map
+        finest = voxels * voxel_bytes * rates.COMPRESSION
+        return finest * PYRAMID_FRACTION[self.config.task_of(item).volumetric] if rule == "stitch" else finest
+
+    def _grid(self, item: Restoration) -> BlockGrid:
+        """Return the tiles that `restoration.planning.planner` will choose."""
+        model = self.config.models[item.model]
+        extent = self.extents[item.dataset]
+        slices, height, width = extent.shape
+        scale = self.config.zoom(model) or TASKS[model.task].scale
+        sides = (height * scale, width * scale)
+        tiling = fit_tiling(item.tiling, sides, workload.expected_network(self.config, item.model))
+        z: SliceGrid | ImageStack = ImageStack(slices)
+        if model.volumetric:
+            if extent.size is None:
+                raise ConfigError(
+                    f"datasets.{item.dataset}: neither the configuration nor the data state the voxel size; "
+                    "add `voxel_size`"
+                )
+            factor = anisotropy_factor(extent.size, item.dataset, isotropic=True)
+            thickness = Fraction(extent.thickness).limit_denominator(1000)
+            z = SliceGrid(slices, factor, thickness=thickness, restores_real=bool(item.denoiser))
+        return BlockGrid(z, *tile_axes(tiling, sides), tiling.block)
 
 
 def _dataset_extent(config: Config, name: str, folders: Sequence[Path]) -> DatasetExtent:
@@ -242,7 +258,7 @@ def _dataset_extent(config: Config, name: str, folders: Sequence[Path]) -> Datas
         y = y // dataset.degrade.bin
         x = x // dataset.degrade.bin
     thickness = dataset.keep_every.thickness if dataset.keep_every else origin.slice_thickness
-    return DatasetExtent((z, y, x), source, size, thickness)
+    return DatasetExtent((z, y, x), source.dtype.itemsize, size, thickness)
 
 
 def _extent_of_pairs(dataset: Dataset, store: Path | None) -> DatasetExtent:
@@ -255,107 +271,4 @@ def _extent_of_pairs(dataset: Dataset, store: Path | None) -> DatasetExtent:
         selected = dataset_pairs(dataset).pairs
         count = len(selected)
         image = open_pair_image(selected[0].moving, dataset.reading)
-    return DatasetExtent((count, image.shape[1], image.shape[2]), image, None)
-
-
-def _restoration_cost(
-    config: Config,
-    item: Restoration,
-    description: ModelDescription,
-    extent: DatasetExtent,
-    folders: Sequence[Path],
-) -> RestorationCost:
-    """Return the work of a restoration, with the tiles that `restoration.planning.planner` will choose."""
-    slices, height, width = extent.shape
-    sides = (height * description.scale, width * description.scale)
-    tiling = fit_tiling(item.tiling, sides, description.network)
-    z: SliceGrid | ImageStack = ImageStack(slices)
-    if description.fills_gaps:
-        if extent.size is None:
-            raise ConfigError(
-                f"datasets.{item.dataset}: neither the configuration nor the data state the voxel size; add "
-                "`voxel_size`"
-            )
-        factor = anisotropy_factor(extent.size, item.dataset, isotropic=True)
-        thickness = Fraction(extent.thickness).limit_denominator(1000)
-        z = SliceGrid(slices, factor, thickness=thickness, restores_real=bool(item.denoiser))
-    grid = BlockGrid(z, *tile_axes(tiling, sides), tiling.block)
-    mask = config.restoration_mask(item)
-    computed = 1.0
-    is_worth_reading = mask or len(config.datasets) <= MAX_OPENED_DATASETS
-    if not config.datasets[item.dataset].holds_pairs and is_worth_reading:
-        computed = computed_fraction(
-            grid, description.scale, extent.source, converted_store(item.dataset, folders), mask, extent.size
-        )
-    return RestorationCost(item, description, extent, grid, computed, bool(mask))
-
-
-def computed_fraction(
-    grid: BlockGrid,
-    scale: int,
-    source: Source,
-    store: Path | None,
-    mask: str | None,
-    size: Sequence[float] | None = None,
-) -> float:
-    """Return the fraction of the tiles that are neither blank nor outside a tissue mask.
-
-    * scale: factor by which the model enlarges the pixel grid.
-    * source: the pixels from which the dataset is made.
-    * store: the converted dataset, if it exists.
-    * mask: path of the tissue mask, if any.
-    * size: the dataset's voxel size, if known.
-    """
-    shape = (grid.z.slices, grid.y.length // scale, grid.x.length // scale)
-    near_tissue = np.broadcast_to(True, (grid.z.gaps, grid.y.count, grid.x.count))
-    if mask:
-        fading = ceil(FADING_SLICES / grid.z.factor)
-        tissue = read_tissue_mask(mask, _placement(source, shape, size, store))
-        near_tissue = tiles_near_tissue(grid, scale, tissue, fading)
-    if near_tissue[0].size == 1:  # a single tile per slice
-        return float(near_tissue.mean())
-
-    # Count the blank tiles in the converted store, or else estimate them from a sample of rows.
-    if store and (store / "0" / "zarr.json").exists():
-        array = Array(store / "0")
-        if array.shape == shape:
-            return float((near_tissue & occupied_tiles(grid, scale, array)).mean())
-    occupied: list[bool] = []
-    for number, row in enumerate(_sampled_rows(grid, source, near_tissue), 1):
-        occupied += row
-        if number >= MIN_SAMPLED_ROWS and all(occupied):
-            break
-    return float(near_tissue.mean()) * max(sum(occupied), 1) / max(len(occupied), 1)
-
-
-def _placement(
-    source: Source, shape: tuple[int, int, int], size: Sequence[float] | None, store: Path | None
-) -> Placement:
-    """Return where a dataset's voxels lie in the raw data.
-
-    Before its conversion, the dataset is assumed to cover the same region as its `source`.
-    """
-    if store and (store / "zarr.json").exists():
-        volume = open_volume(store)
-        if volume.array.shape == shape:
-            return volume.placement
-    placement = source.placement.then(GridStep.resampling(shape, np.divide(source.shape, shape).tolist()))
-    return placement.with_voxel_size(size) if size and not placement.raw.has_pixel_size else placement
-
-
-def _sampled_rows(grid: BlockGrid, source: Source, near_tissue: NDArray[np.bool_]) -> Iterator[list[bool]]:
-    """Yield, for rows of tiles throughout a volume, whether each tile near tissue has any content."""
-    depth, height, width = source.shape
-    # The (begin, end) of each tile, scaled from the restored grid to the pixels of the source.
-    rows = grid.y.supports * height // grid.y.length
-    columns = grid.x.supports * width // grid.x.length
-    affordable_rows = ceil(MAX_SAMPLED_PIXELS * grid.y.count / (height * width))
-    for number in range(min(MAX_SAMPLED_ROWS, affordable_rows)):
-        # A low-discrepancy sequence over (z, y), which starts at the centre.
-        position = (0.5 + number * SILVER_RATIO_STEP) % 1  # along z, as a fraction of the depth
-        row = int((0.5 + number * GOLDEN_RATIO_STEP) % 1 * grid.y.count)
-        z = int(position * depth)
-        selected = near_tissue[int(position * grid.z.gaps), row]
-        if selected.any() and z not in source.missing:
-            pixels = source.read(z, z + 1, slice(*rows[row].tolist()), slice(0, width))
-            yield [uniform_value(pixels[..., begin:end]) is None for begin, end in columns[selected]]
+    return DatasetExtent((count, image.shape[1], image.shape[2]), image.dtype.itemsize)

@@ -1,74 +1,58 @@
-"""Formatting of an estimate as text."""
+"""What `emdiffuse estimate` prints."""
 
 import shutil
 from collections.abc import Mapping, Sequence
-from math import ceil
+from math import prod
 from pathlib import Path
 
 import numpy as np
 from tqdm import tqdm
 
-from emdiffuse.config import Model, layout
+from emdiffuse.config import Model, Restoration, layout
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.restorations import DEFAULT_LABEL
+from emdiffuse.costs import rates
+from emdiffuse.evaluation.report.captions import model_name
 from emdiffuse.project.estimation.capacity import Capacity
-from emdiffuse.project.estimation.costs import MAX_GPU_THREADS
-from emdiffuse.project.estimation.estimate import Estimate, RestorationCost
-from emdiffuse.project.estimation.stage_costs import StageCost
+from emdiffuse.project.estimation.estimate import Estimate, StageCost
 from emdiffuse.project.running.status.progress import disk_use
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.progress import format_duration
 from emdiffuse.runtime.wording import plural
 
 
-def format_estimate(
-    estimate: Estimate,
-    stages: Mapping[str, StageCost],
-    capacity: Capacity,
-    gpu_cores: int = 0,
-    cards: Sequence[str] = (),
-) -> str:
-    """Return an estimate as text.
-
-    * gpu_cores: number of cores that feed each GPU of this machine.
-    * cards: other GPUs that the user asked about.
-    """
+def format_estimate(estimate: Estimate, stages: Mapping[str, StageCost], cards: Sequence[str] = ()) -> str:
+    """Return an estimate as text; `cards` are other GPUs that the user has asked about."""
     config = estimate.config
-    total = StageCost(*(sum(column) for column in zip(*stages.values(), strict=True)))
+    total = StageCost(*map(sum, zip(*stages.values(), strict=True)))
     rows = [("stage", "CPU time", "GPU time", "wall time", "disk")]
     for name, cost in (*stages.items(), ("total", total)):
         times = (format_duration(seconds) if seconds else "-" for seconds in (cost.cpu, cost.gpu, cost.wall))
         rows.append((name, *times, tqdm.format_sizeof(cost.bytes, "B") if cost.bytes else "-"))  # type: ignore[arg-type]
-    price = [_describe_total(total, capacity)]
-    if estimate.restorations:
-        price.append(_describe_workers(capacity, gpu_cores))
-    work = [_describe_training(name, config.models[name]) for name in estimate.training_runs]
-    work += [_describe_restoration(cost) for cost in estimate.restorations]
-    # The figure for a profile leads. Without one, scripts find the work in the first lines.
-    lines = [*price, "", *work] if capacity.profile or not work else [*work, "", *price]
+
+    lines = [_describe_restoration(estimate, item) for item in config.restorations]
+    lines += [_describe_training(name, model) for name, model in config.models.items() if not model.weights]
     lines += ["", *(f"{name:<15}" + "".join(f"{cell:>11}" for cell in cells) for name, *cells in rows), ""]
+    lines.append(_describe_total(total, estimate.capacity))
+    if config.restorations:
+        lines.append(_describe_workers(estimate))
     if any(dataset.alignment.method == IF_NEEDED for dataset in config.datasets.values()):
         lines.append("Slices that turn out to be aligned already do not need the stage `align`.")
-    if total.gpu and gpu_cores:
-        lines.append("The networks were timed on this GPU. Its time includes the wait for its cores.")
-    elif total.gpu:
+    if any(config.restoration_mask(item) for item in config.restorations):
+        lines.append("The tiles outside a mask are counted until the stage `plan` has run.")
+    if total.gpu and not estimate.workload.speed.has_gpu:
         lines.append(
-            "The cores are assumed to be like those of this machine, and the GPU hours are modelled for an "
-            "A100; to measure them, run this command on a machine with a GPU."
+            f"The GPU times are those of the {rates.GPU_NAME}; to time yours, run this command on it."
         )
-    elif total.modelled:
-        hours = (f"{cost.modelled / 3600:,.2f} for {name}" for name, cost in stages.items() if cost.modelled)
-        lines.append(
-            f"The networks were timed on this CPU. On an A100 with {MAX_GPU_THREADS} cores, the modelled GPU "
-            f"hours are {' and '.join(hours)}; to measure them, run this command on a machine with a GPU."
-        )
-    if estimate.restorations and not total.gpu and machine.has_native_bfloat16():
+    if config.restorations and not total.gpu and machine.has_native_bfloat16():
         setting = "`precision: bfloat16` for `restore` under `set-resources` in the profile"
         lines.append(f"With {setting}, {machine.BFLOAT16_GAIN_MESSAGE}.")
-    lines += [
-        f"{card}: unknown; run this command on a machine with this card to measure it" for card in cards
-    ]
-    return "\n".join(lines)
+    for card in cards:
+        if card.upper() == rates.GPU_NAME:
+            lines.append(f"{card}: {_format_hours(estimate.reference_gpu_seconds())} GPU hours")
+        else:
+            lines.append(f"{card}: unknown; run this command on a machine with this card to measure it")
+    return "\n".join(lines).lstrip()
 
 
 def disk_warning(stages: Mapping[str, StageCost], folder: Path) -> str | None:
@@ -96,12 +80,11 @@ def _describe_total(total: StageCost, capacity: Capacity) -> str:
     )
 
 
-def _describe_workers(capacity: Capacity, gpu_cores: int) -> str:
+def _describe_workers(estimate: Estimate) -> str:
+    capacity = estimate.capacity
     workers = plural(capacity.workers, "worker") + (" (`set-scatter`)" if capacity.is_set else "")
-    if "restore" in capacity.gpu_rules:
-        gpu_cores = capacity.cores
-    devices = f"a GPU and {plural(gpu_cores, 'core')}" if gpu_cores else plural(capacity.cores, "core")
-    return f"Restoring is shared by up to {workers}, each with {devices}."
+    gpu = "a GPU and " if "restore" in capacity.gpu_rules else ""
+    return f"Restoring is shared by up to {workers}, each with {gpu}{plural(capacity.cores, 'core')}."
 
 
 def _format_hours(seconds: float) -> str:
@@ -120,15 +103,12 @@ def _describe_training(name: str, model: Model) -> str:
     return line
 
 
-def _describe_restoration(cost: RestorationCost) -> str:
-    skipped = f" (about {100 * (1 - cost.computed):.3g} % are skipped)" if cost.computed < 1 else ""
-    files = ceil(cost.shards * cost.pyramid) * sum(cost.outputs)
-    memory = ", ".join(f"{stage} {mb / 1000:.1f} GB" for stage, mb in cost.memory.items())
-    label = cost.item.label
-    model = (cost.description.name or label) if label == DEFAULT_LABEL else label
+def _describe_restoration(estimate: Estimate, item: Restoration) -> str:
+    grid = estimate.grids[item.key]
+    tiles = prod((grid.z.gaps, grid.y.count, grid.x.count))
+    memory = ", ".join(f"{stage} {mb / 1000:.1f} GB" for stage, mb in estimate.memory(item).items())
+    model = model_name(estimate.config, item.model) if item.label == DEFAULT_LABEL else item.label
     return (
-        f"restore {cost.item.dataset} by {model}: {' x '.join(map(str, cost.grid.volume))} voxels, "
-        f"{cost.tiles} tiles{skipped}, {cost.evaluations} network evaluations\n"
-        f"  workers that can share it: {cost.tiles}; files of the result: about {files}\n"
+        f"restore {item.dataset} by {model}: {' x '.join(map(str, grid.volume))} voxels, {tiles} tiles\n"
         f"  memory per worker: {memory}"
     )

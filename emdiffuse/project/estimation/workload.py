@@ -1,7 +1,7 @@
-"""Derive the number of workers and the requested time of jobs from the size of their work.
+"""The work of a project's jobs, and the workers, threads and time that follow from it.
 
-The sizes are rough, and are found before any data are converted. They decide how work is shared and queued,
-but never affect a result: a job that runs out of time is resumed by another.
+Both the requests of jobs and `emdiffuse estimate` read it. The sizes are rough, and are found before any data
+are converted. They never affect a result: a job that runs out of time is resumed by another.
 
 A *worker* is one of several jobs that share a stage; its wildcard "scatteritem" reads like "2-of-8". A
 *helper* is a worker that converts or aligns a part of a large dataset, before one last job finishes the
@@ -14,26 +14,38 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from math import ceil, prod
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from emdiffuse.config import Config, Dataset, Restoration, Sampler, Tiling, Training, layout
+from emdiffuse.config import Config, Dataset, Model, Restoration, Sampler, Training, layout
 from emdiffuse.config.shipped import model_folder, name_or_successor
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.costs import work
+from emdiffuse.costs.work import Speed, WorkSize
 from emdiffuse.decision.decision import DISTANT_FACTOR
 from emdiffuse.models.description import ModelDescription, read_description
-from emdiffuse.models.specs import NativeSpec
+from emdiffuse.models.specs import NativeSpec, NetworkSpec, UnetSpec
 from emdiffuse.project.completion import Project
-from emdiffuse.project.estimation import costs
-from emdiffuse.project.estimation.costs import WorkSize
 from emdiffuse.project.rules import RULES
+from emdiffuse.restoration.planning.footprint import DRIVER_MB, MAX_PROCESSES_PER_GPU
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.journal import slices_per_task
 
-FITTED_TILE = 768
-"""Typical side of the tiles whose size is fitted to a large slice."""
-GPU_SPEEDUP = 50
-"""How many times faster an old GPU is assumed to be than a core."""
+DEFAULT_CORES = 2
+"""Cores that every node has. SLURM never starts a job that requests more than its nodes have."""
+MAX_EXPORT_THREADS = 8
+"""Most cores that an export uses; see `writers.bands`, which is slow to import."""
+MAX_HELPERS = 100
+"""Default limit on the number of jobs that convert, align or stitch."""
+MAX_GPU_WORKERS = 8
+"""Default limit on the number of workers that restore a volume on GPUs, of which a site has few."""
+DEFAULT_LIMITS = {"convert": 1, "align": 1, "restore": 0, "stitch": 0}
+"""The numbers that `set-scatter` overrides. For `restore` and `stitch` it is the largest number of workers,
+and 0 leaves it to the work. For `convert` and `align` it is the exact one, and 1 leaves it to the work."""
+MIN_WORKER_SECONDS = 600
+"""Least work that is worth a job of its own on a cluster."""
+BLOCK_OVERLAP = 1.4
+"""Typical ratio of the side of a training block to the distance between two blocks."""
 ASSUMED_SAMPLER_STEPS = 8
 """Assumed steps of a sampler."""
 LOCAL_WORKER_SECONDS = 30
@@ -111,6 +123,7 @@ class Workload:
     * set_threads: the threads that the profile gives to some rules.
     * max_jobs: the number of workers that the profile and the cluster let restore at a time.
     * node_cores: the cores of the workers of those rules whose jobs get a whole node.
+    * speed: that of the machine for which times are given; workers and threads do not depend on it.
     """
 
     datasets: Mapping[str, Dataset]
@@ -119,104 +132,150 @@ class Workload:
     gpu_cores: int = 0
     on_cluster: bool = True
     unmeasured: Collection[str] = ()
-    export_cores: int = costs.DEFAULT_CORES
+    export_cores: int = DEFAULT_CORES
     compared: Collection[str] = ()
     set_threads: Mapping[str, int] = field(default_factory=dict)
-    max_jobs: int = costs.MAX_HELPERS
+    max_jobs: int = MAX_HELPERS
     node_cores: Mapping[str, int] = field(default_factory=dict)
+    speed: Speed = work.REFERENCE_SPEED
 
     def seconds(self, rule: str, wildcards: Mapping[str, str], planned: Planned = UNPLANNED) -> float:
         """Return the estimated time of a job."""
         workers = int(wildcards.get("scatteritem", "1-of-1").rpartition("-")[2])
-        seconds = self._total_seconds(rule, wildcards, planned) / workers
-        feeds_gpu = rule == "restore" and self.gpu_cores  # the total allows for its cores already
-        if RULES[rule].is_threaded and not feeds_gpu:
-            seconds /= self.set_threads.get(rule) or self.threads(rule, wildcards)
-        return RULES[rule].start + seconds
+        seconds = self._total_seconds(rule, wildcards, planned, self.speed) / workers
+        return self.speed.host * RULES[rule].start + seconds / self.busy_threads(rule, wildcards)
+
+    def busy_threads(self, rule: str, wildcards: Mapping[str, str]) -> int:
+        """Return the threads that share the time of a job; the time of a GPU allows for its cores already."""
+        if not RULES[rule].is_threaded or (rule == "restore" and self.gpu_cores):
+            return 1
+        return self.set_threads.get(rule) or self.threads(rule, wildcards)
 
     def threads(self, rule: str, wildcards: Mapping[str, str]) -> int:
         """Return the threads of a job; a short one, most of which is start-up, gets only one."""
         if rule == "restore":  # on one machine, each core has a worker of its own
-            return self.gpu_cores or self.node_cores.get(rule, costs.DEFAULT_CORES if self.on_cluster else 1)
+            return self.gpu_cores or self.node_cores.get(rule, DEFAULT_CORES if self.on_cluster else 1)
         if rule in SERIAL_RULES:
             return self.node_cores.get(rule, 1)
         seconds = self._total_seconds(rule, wildcards)
         if rule == "export_result" and seconds > self._worker_seconds:
             return self.export_cores
-        return 1 if seconds < LOCAL_WORKER_SECONDS else costs.DEFAULT_CORES
+        return 1 if seconds < LOCAL_WORKER_SECONDS else DEFAULT_CORES
+
+    def shares(self, rule: str, wildcards: Mapping[str, str]) -> list[str]:
+        """Return the shares of the workers that precede a job, such as "1-of-4"; "" stands for all work."""
+        if rule in ("restore", "stitch"):
+            workers = self.workers(rule, wildcards)
+        elif rule != "convert" and not self.helpers("align", wildcards["dataset"]):
+            workers = 0
+        elif rule == "displacements":
+            return [""]
+        else:
+            workers = self.helpers(rule, wildcards["dataset"])
+        return [f"{number}-of-{workers}" for number in range(1, workers + 1)]
 
     def workers(self, rule: str, wildcards: Mapping[str, str]) -> int:
         """Return how many workers share the restoration or the stitching of a volume."""
-        limit = self.limits[rule] or self._default_limit(rule)
+        limit = self.limit(rule)
         seconds = self._total_seconds(rule, wildcards)
         if rule == "restore" and not self.gpu_cores:  # a whole node does the work of several small workers
-            seconds /= ceil(self.node_cores.get(rule, 1) / costs.DEFAULT_CORES)
+            seconds /= ceil(self.node_cores.get(rule, 1) / DEFAULT_CORES)
         workers = ceil(seconds / self._worker_seconds)
         if not self.on_cluster:  # the cores or GPUs are divided among the restorations by their size
-            restored = self._size(f"{wildcards['dataset']}/{wildcards['model']}").restored
-            workers = max(workers, round(limit * restored / max(self._size("").restored, 1)))
+            restored = self.size(f"{wildcards['dataset']}/{wildcards['model']}").restored
+            workers = max(workers, round(limit * restored / max(self.size("").restored, 1)))
         return max(min(workers, limit), 1)
 
     def helpers(self, rule: str, name: str) -> int:
         """Return how many workers convert or align a dataset before one job finishes it; 0 for most."""
         dataset = self.datasets[name]
-        size = self._size(name)
+        size = self.size(name)
         if rule == "convert":
-            kind = costs.conversion_kind(dataset)
+            kind = conversion_kind(dataset)
             is_divisible = not dataset.pairs
             workers = self.limits[rule]
         else:
             kind = rule
-            is_divisible = rule in costs.alignment_kinds(dataset) and not dataset.images
+            is_divisible = rule in alignment_kinds(dataset) and not dataset.images
             workers = self.limits["align"]
 
         # A limit of 1 lets the size of the dataset decide, provided that the size is known.
         if workers == 1 and size.voxels != ASSUMED_REMOTE_VOXELS:
-            workers = costs.helper_count(kind, size)
+            workers = min(ceil(work.work_seconds(kind, size) / MIN_WORKER_SECONDS), MAX_HELPERS)
             if rule == "motion" and (slices := int(size.items)):
                 # Use no more workers than there are tasks. Only the pixels per slice matter in this shape.
                 depth = slices_per_task((slices, int(size.voxels) // slices, 1))
                 workers = min(workers, ceil(slices / depth))
         return workers if is_divisible and workers > 1 else 0
 
-    def _default_limit(self, rule: str) -> int:
-        if not self.on_cluster:
-            return costs.DEFAULT_CORES
+    def limit(self, rule: str) -> int:
+        """Return the most workers that share the restoration or the stitching of a volume."""
+        if self.limits[rule] or not self.on_cluster:
+            return self.limits[rule] or DEFAULT_CORES
         if rule == "restore":
-            return costs.default_worker_limit(self.max_jobs, on_gpu=bool(self.gpu_cores))
-        return costs.MAX_HELPERS
+            return min(self.max_jobs, MAX_GPU_WORKERS) if self.gpu_cores else self.max_jobs
+        return MAX_HELPERS
 
     @property
     def _worker_seconds(self) -> float:
-        return costs.MIN_WORKER_SECONDS if self.on_cluster else LOCAL_WORKER_SECONDS
+        return MIN_WORKER_SECONDS if self.on_cluster else LOCAL_WORKER_SECONDS
 
-    def _size(self, name: str) -> WorkSize:
-        return WorkSize(*self.sizes[name])  # a job reads it from JSON, as a plain list
+    def size(self, name: str) -> WorkSize:
+        """Return one of the `sizes`, which a job reads from JSON as a plain list."""
+        return WorkSize(*self.sizes[name])
 
-    def _total_seconds(self, rule: str, wildcards: Mapping[str, str], planned: Planned = UNPLANNED) -> float:
+    def _total_seconds(
+        self,
+        rule: str,
+        wildcards: Mapping[str, str],
+        planned: Planned = UNPLANNED,
+        speed: Speed = work.REFERENCE_SPEED,
+    ) -> float:
         # The key of the job in `sizes`.
         name = f"{wildcards.get('dataset', '')}/{wildcards.get('model', '')}".removesuffix("/")
-        size = self._size(name)
+        size = self.size(name)
         if rule == "restore":
             network = size.network if planned.denoises else size.network - size.denoising
-            network *= (1 - planned.skipped) / (GPU_SPEEDUP if self.gpu_cores else 1)
-            return costs.restoring_seconds(size._replace(network=network), self.gpu_cores)
-        return sum(costs.work_seconds(kind, size) for kind in self._kinds(rule, name))
+            size = size._replace(network=network * (1 - planned.skipped))
+            return work.restoring_seconds(size, self.gpu_cores, speed)
+        seconds = speed.host * sum(work.work_seconds(kind, size) for kind in self._kinds(rule, name))
+        return seconds + speed.network * size.network if rule == "patches" else seconds
 
     def _kinds(self, rule: str, name: str) -> Sequence[str]:
         """Return the kinds of work that the jobs of a rule do."""
         if rule in HELPER_RULES and self.helpers(HELPER_RULES[rule], name):
             return ["finish"]
         if rule == "convert":
-            return [costs.conversion_kind(self.datasets[name])]
+            return [conversion_kind(self.datasets[name])]
         if rule in ("displacements", "register", "split_pairs"):
-            kinds = [rule, *costs.alignment_kinds(self.datasets[name])]
+            kinds = [rule, *alignment_kinds(self.datasets[name])]
             return [kind for kind in kinds if (rule, kind) != ("displacements", "align")]
         if rule == "plan" and name in self.unmeasured:
             return [rule, "record"]
         if rule == "decide" and name in self.compared:
             return [rule, "check"]
         return [rule]
+
+
+def gpu_worker_megabytes(per_process: int, cores: int) -> int:
+    """Return the memory that a worker asks for, as several processes may share its GPU and its cores."""
+    return min(cores, MAX_PROCESSES_PER_GPU) * (per_process + DRIVER_MB)
+
+
+def conversion_kind(dataset: Dataset) -> str:
+    """Return the kind of work that makes the store of a dataset."""
+    if dataset.keep_every:
+        return "keep_every"
+    return "degrade" if dataset.degrade else "acquire"
+
+
+def alignment_kinds(dataset: Dataset) -> tuple[str, ...]:
+    """Return the kinds of work that register a dataset, if its slices turn out to be displaced."""
+    if dataset.holds_pairs:
+        return ("flow",) if dataset.pairs else ()
+    if dataset.alignment.method in ("auto", "check"):
+        return () if dataset.images else ("check_alignment",)
+    return ("align",) if dataset.alignment.transforms else ("motion", "align")
 
 
 def requested_minutes(seconds: float) -> int:
@@ -232,7 +291,7 @@ def training_minutes(training: Training) -> int:
 
 def measure_workload(
     config: Project, folder: Path, raw_paths: Callable[[str], Sequence[Path]]
-) -> dict[str, object]:
+) -> dict[str, Any]:
     """Return the fields of a `Workload` that follow from the data; `raw_paths` lists those of a dataset."""
     raw = {
         name: _raw_size(config, name, folder, raw_paths(name))
@@ -243,40 +302,61 @@ def measure_workload(
     for name, dataset in config.datasets.items():
         step = dataset.keep_every.factor if dataset.keep_every else 1
         sizes[name] = WorkSize(*(count // step for count in raw[config.origin(name)]))
+    return count_work(config, folder, sizes)
+
+
+def count_work(config: Project, folder: Path, datasets: Mapping[str, WorkSize]) -> dict[str, Any]:
+    """Return the fields of a `Workload` that follow from the sizes of the `datasets`."""
+    sizes = dict(datasets)
     for name, model in config.models.items():
-        sizes[f"/{name}"] = costs.size_of_patches(
-            model, sum(sizes[dataset].voxels for dataset in model.datasets)
-        )
+        sizes[f"/{name}"] = size_of_patches(model, sum(sizes[dataset].voxels for dataset in model.datasets))
 
     # Add the size of each restoration, and their total.
     unmeasured = []
-    rates: dict[object, tuple[float, float]] = {}
-    total = 0.0
+    per_pixel: dict[object, tuple[float, float]] = {}
     for item in likely_restorations(config):
-        name = f"{item.dataset}/{item.label}"
         model = config.models[item.model]
-        task = TASKS[model.task]
         z, y, _ = config.voxel_size(item.dataset) or (TYPICAL_ANISOTROPY, 1, 1)
-        slices, voxels, *_ = sizes[item.dataset]
-        pixels = voxels * (config.zoom(model) or task.scale) ** 2
-        factor = z / y if task.volumetric else 1
+        factor = z / y if model.volumetric else 1
         key = (item.model, item.denoiser, item.sampler.canonical(), z / y)
-        if key not in rates:
-            model_rate = _model_seconds(config, item.model, item.sampler, factor)
-            rates[key] = (
-                model_rate,
-                _denoiser_seconds(config, item) + _neighbour_seconds(config, item, z / y),
-            )
-        model_seconds, denoising = (pixels * _tile_overlap(item.tiling) * rate for rate in rates[key])
-        network = model_seconds + denoising
-        sizes[name] = WorkSize(slices, voxels, pixels * factor, network, denoising if task.volumetric else 0)
-        sizes[item.dataset] = WorkSize(slices, voxels, pixels * factor)  # its baselines are as large
-        total += pixels * factor
-        if task.volumetric and _lacks_record(item, folder):
-            unmeasured.append(name)
+        if key not in per_pixel:
+            per_pixel[key] = _seconds_per_pixel(config, item, z / y)
+        scale = config.zoom(model) or TASKS[model.task].scale
+        size = work.restoration_size(sizes[item.dataset], item.tiling, scale, factor, *per_pixel[key])
+        sizes[item.key] = size
+        sizes[item.dataset] = WorkSize(*size[:3])  # its baselines are as large
+        if model.volumetric and _lacks_record(item, folder):
+            unmeasured.append(item.key)
+    total = sum(sizes[item.key].restored for item in config.restorations)
     sizes[""] = WorkSize(len(config.restorations), restored=total)
     compared = [item.key for item in config.restorations if config.compares_models(item)]
     return {"sizes": sizes, "unmeasured": unmeasured, "compared": compared}
+
+
+def size_of_patches(model: Model, voxels: float) -> WorkSize:
+    """Return the size of the work of cutting a model's training data, which have this many `voxels`.
+
+    The data are stored as overlapping *blocks*, from which training draws patches; `items` counts them in
+    patches. With `restored_planes`, a network must first restore the blocks, which adds `network` time.
+    """
+    settings = model.patches
+    copies = BLOCK_OVERLAP**2  # how often a voxel is stored, as blocks overlap along y and x
+    if model.volumetric:
+        # Blocks also overlap along z, and each kind of gap and each factor has blocks of its own. A patch
+        # has factor + 3 slices: the factor - 1 missing ones, and the four real ones around them.
+        kinds = 2 * max(model.factors) if model.task == "vemdiffuse-a" else len(settings.axes)
+        copies *= BLOCK_OVERLAP * kinds * len(model.factors) / (max(model.factors) + 3)
+    patches = min(ceil(copies * voxels / settings.size**2), settings.limit)
+    if not settings.restored_planes:
+        return WorkSize(patches, voxels)
+
+    from emdiffuse.patches import gaps, lateral  # slow to import
+
+    validation_blocks = lateral.VALIDATION_BLOCKS * len(model.datasets)
+    blocks = ceil(settings.limit / lateral.PATCHES_PER_BLOCK) + validation_blocks
+    pixels = min(blocks * gaps.MAX_BLOCK_SIDE**3 / max(model.factors), voxels)
+    denoiser = read_description(model_folder("emdiffuse-n"))
+    return WorkSize(patches, voxels, network=pixels * work.network_seconds(denoiser.network))
 
 
 def likely_restorations(project: Project) -> Iterator[Restoration]:
@@ -331,12 +411,6 @@ def _raw_size(config: Config, name: str, folder: Path, paths: Sequence[Path]) ->
     return len(paths) if len(paths) > 1 else 0, size
 
 
-def _tile_overlap(tiling: Tiling) -> float:
-    """Return how often the networks see a pixel of a large slice, as their tiles overlap."""
-    side = max(tiling.tile, FITTED_TILE) if tiling.fit else tiling.tile
-    return (side / (side - 2 * tiling.halo - tiling.blend)) ** 2
-
-
 def known_description(config: Config, name: str) -> ModelDescription | None:
     """Return the description of a model's weights, or else of those that it is fine-tuned from, if any."""
     start = config.models[config.lineage(name)[-1]]
@@ -346,46 +420,42 @@ def known_description(config: Config, name: str) -> ModelDescription | None:
     return None
 
 
-def _denoiser_seconds(config: Config, item: Restoration) -> float:
-    """Return the time per pixel of the denoiser before the gaps: the named one, or else the model's own."""
-    if item.denoiser:
-        return _model_seconds(config, item.denoiser, Sampler(), 1)
+def expected_network(config: Config, name: str) -> NetworkSpec:
+    """Return a model's network, that of its start, or else one that has the sizes in its settings."""
+    model = config.models[name]
+    if description := known_description(config, name):
+        return description.network
+    if model.weights or model.network.architecture != "native":
+        return UnetSpec(in_channels=TASKS[model.task].published_channels, slice_index=model.volumetric)
+    keys = {"channels", "multipliers", "blocks", "detail_channels"}
+    return NativeSpec.model_construct(**model.network.model_dump(include=keys, exclude_none=True))
+
+
+def _seconds_per_pixel(config: Config, item: Restoration, anisotropy: float) -> tuple[float, float]:
+    """Return the time per pixel of the model of a restoration, and that of the denoiser before it."""
+    is_volumetric = config.models[item.model].volumetric
+    model = _model_seconds(config, item.model, item.sampler, anisotropy if is_volumetric else 1)
     description = known_description(config, item.model)
-    if not (description and description.corrects_slices) or item.sampler.denoise_first is False:
-        return 0.0
-    return costs.network_seconds(read_description(model_folder("emdiffuse-n")).network)
+    denoiser = 0.0
+    if item.denoiser:
+        denoiser = _model_seconds(config, item.denoiser, Sampler(), 1)
+    elif description and description.corrects_slices and item.sampler.denoise_first is not False:
+        denoiser = work.network_seconds(read_description(model_folder("emdiffuse-n")).network)
 
-
-def _neighbour_seconds(config: Config, item: Restoration, anisotropy: float) -> float:
-    """Return the time per pixel that the adjacent slices add to denoising, or save."""
     name = item.denoiser or item.model
     if not item.sampler.neighbours or config.models[name].volumetric:
-        return 0.0
-    alone = _model_seconds(config, name, Sampler(), 1)
+        return model, denoiser
+    description = known_description(config, name) if config.models[name].weights else None
+    cost = work.neighbour_cost(bool(description and description.student), anisotropy)
+    return (model, cost * denoiser) if item.denoiser else (cost * model, denoiser)
+
+
+def _model_seconds(config: Config, name: str, sampler: Sampler, factor: float) -> float:
+    """Return the time of a model per pixel. Without a description, its evaluations are assumed."""
     description = known_description(config, name)
-    if not (config.models[name].weights and description and description.student):
-        return (costs.FUSION_COST - 1) * alone
-    # Between distant slices, the student may fall back on the denoiser.
-    return (costs.STUDENT_COST - 1) * alone if anisotropy < DISTANT_FACTOR else 0.0
-
-
-def _model_seconds(config: Config, name: str, sampler: Sampler, slices: float) -> float:
-    """Return the time that a model takes per pixel of one image, or of one gap of `slices`."""
-    model = config.models[name]
-    description = known_description(config, name)
-    if description and model.weights:
-        # A network that does not give the mean directly is evaluated for each slice.
-        evaluations = description.calls(sampler) * (1 if description.native else slices)
-        return evaluations * costs.network_seconds(description.network)
-
-    # Estimate the rest from the settings. A native network gives the posterior mean in one evaluation, and
-    # needs more only if the sampler draws samples.
+    if description and config.models[name].weights:
+        return work.model_seconds(description, sampler, factor)
+    network = expected_network(config, name)
     calls = (sampler.steps or ASSUMED_SAMPLER_STEPS) * sampler.samples
-    settings = model.network
-    if model.weights or settings.architecture != "native":
-        return calls * slices * costs.PUBLISHED_NETWORK_SECONDS
-    sizes = settings.model_dump(
-        include={"channels", "multipliers", "blocks", "detail_channels"}, exclude_none=True
-    )
-    network = description.network if description else NativeSpec.model_construct(**sizes)
-    return (1 + calls * sampler.draws) * costs.network_seconds(network)
+    evaluations = 1 + calls * sampler.draws if isinstance(network, NativeSpec) else calls * factor
+    return evaluations * work.network_seconds(network)

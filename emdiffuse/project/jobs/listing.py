@@ -11,7 +11,7 @@ from emdiffuse.evaluation.provenance import needs_check, needs_excerpt
 from emdiffuse.models.backups import MODEL_FILES, backup_folder
 from emdiffuse.models.retired import retired_models_behind
 from emdiffuse.project.completion import Project
-from emdiffuse.project.estimation.costs import conversion_kind
+from emdiffuse.project.estimation.workload import conversion_kind
 from emdiffuse.project.export_names import pretrained_labels
 from emdiffuse.project.jobs import findings, keys
 from emdiffuse.project.jobs.begun_trainings import with_begun_trainings

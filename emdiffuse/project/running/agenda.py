@@ -338,17 +338,7 @@ class Agenda:
     def _shares(self, job: Job, rule: str) -> list[str]:
         """Return the shares of the work of a rule, such as "1-of-4"; "" stands for all of it."""
         workload = self.batching.scheduling.workload
-        if rule == job.rule:
-            return [""]
-        if rule in ("restore", "stitch"):
-            workers = workload.workers(rule, job.wildcards)
-        elif rule == "convert" or workload.helpers("align", job.wildcards["dataset"]):
-            if rule == "displacements":
-                return [""]
-            workers = workload.helpers(rule, job.wildcards["dataset"])
-        else:
-            workers = 0
-        return [f"{number}-of-{workers}" for number in range(1, workers + 1)]
+        return [""] if rule == job.rule else workload.shares(rule, job.wildcards)
 
     def _describe(self, job: Job, rule: str, share: str = "") -> ScheduledJob:
         """Return a job or one of its workers, with the marker and the log that its rule has."""

@@ -13,13 +13,13 @@ import emdiffuse
 from emdiffuse.config import Sampler
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_ref
-from emdiffuse.enhance import forecast
+from emdiffuse.costs.work import Speed
+from emdiffuse.enhance import forecast, forecast_time
 from emdiffuse.enhance.forecast import Forecast, require_creatable
 from emdiffuse.enhance.forecast_time import describe_time
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.many_files import SingleJob, assign_paths, enhance_several, for_each_file
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.project.estimation.speed import NetworkSpeed, SpeedTrials
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError
 
 NO_OPTIONS = Enhancement(None)
@@ -173,13 +173,12 @@ def test_forecast_refuses_cubic_voxels_unless_a_slice_is_missing():
 
 
 def test_expected_time_adds_up_over_the_files_and_sets_an_optional_alignment_apart(monkeypatch):
-    monkeypatch.setattr(SpeedTrials, "slowness", 1)
-    monkeypatch.setattr(SpeedTrials, "restoration", lambda *_: NetworkSpeed(seconds=0.1, modelled=0))
+    monkeypatch.setattr(forecast_time, "measure_speed", lambda *_: Speed(network=5e4))
 
     def minutes(*forecasts):
         return int(re.search(r"about (\d+) min", describe_time(forecasts))[1])
 
-    plain = forecast_of("stack.tif", factor=3, device="cpu", align=False)
+    plain = forecast_of("stack.tif", "vemdiffuse", factor=3, device="cpu", align=False)
     assert minutes(plain) > 5 and minutes(plain, plain) == pytest.approx(2 * minutes(plain), abs=1)
     assert "aligned" not in describe_time([plain])
     assert "aligned" in describe_time([forecast_of("stack.tif", factor=3, align="if-needed")])

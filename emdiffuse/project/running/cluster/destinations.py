@@ -19,7 +19,8 @@ from typing import Any
 
 from snakemake.logging import logger
 
-from emdiffuse.project.estimation.costs import DEFAULT_CORES, MAX_GPU_THREADS
+from emdiffuse.costs.work import MAX_GPU_THREADS
+from emdiffuse.project.estimation.workload import DEFAULT_CORES
 from emdiffuse.project.rules import GPU_RULES, WORKER_RULES
 from emdiffuse.project.running.cluster import sbatch
 from emdiffuse.project.running.cluster.gpus import gpu_count, resources_of_rule

@@ -12,12 +12,7 @@ from snakemake_interface_common.exceptions import WorkflowError
 
 from emdiffuse.config import layout
 from emdiffuse.project.estimation import workload
-from emdiffuse.project.estimation.costs import (
-    DEFAULT_CORES,
-    MAX_EXPORT_THREADS,
-    MAX_HELPERS,
-    gpu_worker_megabytes,
-)
+from emdiffuse.project.estimation.workload import DEFAULT_CORES
 from emdiffuse.project.rules import GPU_RULES, RULES, WORKER_RULES
 from emdiffuse.project.running.cluster import sbatch
 from emdiffuse.project.running.cluster.destinations import JobDestinations
@@ -86,7 +81,7 @@ class Scheduling:
         stated = self._rule_setting("restore", "mem_mb")
         megabytes = int(stated) if stated.isdecimal() else RULES["restore"].megabytes
         allowed = self.destinations.concurrent_jobs("restore", cpus=cores, gpus=gpus, memory_mb=megabytes)
-        return min(self.invocation.max_jobs or MAX_HELPERS, allowed or sys.maxsize)
+        return min(self.invocation.max_jobs or workload.MAX_HELPERS, allowed or sys.maxsize)
 
     def _export_cores(self) -> int:
         """Return the cores of a long export. On one machine, Snakemake lowers them to those that it has."""
@@ -94,7 +89,7 @@ class Scheduling:
         if not (format and VolumeFormat(format).is_written_in_bands):
             return DEFAULT_CORES
         offered = self.destinations.max_cores("export_result") if self.invocation.submits else sys.maxsize
-        return min(offered, MAX_EXPORT_THREADS)
+        return min(offered, workload.MAX_EXPORT_THREADS)
 
     @cached_property
     def gpus(self) -> dict[str, int]:
@@ -178,7 +173,9 @@ class Scheduling:
             return gpus * (needed + DRIVER_MB) or needed
         if rule == "restore" and self.workload.gpu_cores:
             least = needed + DRIVER_MB
-            wanted = gpu_worker_megabytes(needed * attempt, self.workload.gpu_cores if planned else 1)
+            wanted = workload.gpu_worker_megabytes(
+                needed * attempt, self.workload.gpu_cores if planned else 1
+            )
             return max(least, min(wanted, largest or sys.maxsize))
         if rule in WORKER_RULES and (node := self.destinations.whole_node(rule)):
             wanted = needed * attempt * math.ceil(node["cpu"] / DEFAULT_CORES)  # for all its threads

@@ -1,46 +1,53 @@
-"""The shapes, tiles and networks that `estimate` counts."""
+"""The shapes, the time and the disk space that `estimate` gives, on a machine with known speeds."""
 
 import json
 from pathlib import Path
 
 import numpy as np
 import pytest
-import simulated
 import tifffile
-from estimating import CUBIC, SHIPPED, THICK, TRAINED, restoring
+from estimating import CUBIC, SHIPPED, THICK, large_stack, restoring, training
 from helpers import ROOT, write_pairs, write_volume
-from restoring import settings
 
 from emdiffuse.config import Config, layout, read_config
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.project.estimation.costs import network_seconds
-from emdiffuse.project.estimation.estimate import estimate
+from emdiffuse.costs.rates import COMPRESSION
+from emdiffuse.costs.work import Speed
+from emdiffuse.project.completion import complete_config
+from emdiffuse.project.estimation.estimate import Estimate
+from emdiffuse.project.estimation.workload import DEFAULT_LIMITS, Workload, measure_workload
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.files.atomic import write_json
 
 STORE = layout.acquired_store(layout.RESULTS, "a")
-MEAN = {"name": None, "steps": 1, "samples": 1, "texture": None}
+VOXELS = 13 * 40 * 48
+"""Those of the result: five slices, and two more in each of their four gaps."""
 SMALL_TILES = {"tile": 64, "halo": 8, "blend": 8}
 
 
 def extent(name, **datasets):
-    return estimate(Config.model_validate({"datasets": datasets})).extents[name]
+    return Estimate(Config.model_validate({"datasets": datasets})).extents[name]
 
 
-def counted(*arguments, **keys):
-    return estimate(restoring(*arguments, **keys)).restorations[0]
+def shape_of(*arguments, **keys):
+    return Estimate(restoring(*arguments, **keys)).grids["a/m"].volume
+
+
+def costs_of(config, workers=1, **speeds):
+    return Estimate(config, speed=Speed(**speeds), workers=workers).stages()
 
 
 def test_counts_match_the_plan(specimen):
     tifffile.imwrite("a.tif", specimen[:15:3, :100, :84])
     config = restoring(tiling=SMALL_TILES, sampler={"steps": 2, "samples": 3, "denoise_first": False})
-    (cost,) = estimate(config).restorations
+    estimate = Estimate(config)
     volume = write_volume(Path("a.zarr"), tifffile.imread("a.tif"), (30, 10, 10))
     plan = make_plan(volume, model_folder("vemdiffuse"), config.restorations[0], Path("out/plan.json"))
-    assert cost.grid.volume == plan.shape and (cost.slices, cost.shards) == (2, 1)
-    assert cost.tiles == plan.grid.z.gaps * plan.grid.y.count * plan.grid.x.count > plan.grid.z.gaps
-    assert cost.evaluations == cost.tiles * (1 + 2 * 3), "the mean, and three samples of two steps"
-    assert cost.memory == json.loads(Path("out/plan.json").read_bytes())["memory_mb"]
+    grid = estimate.grids["a/m"]
+    assert (grid.volume, grid.y.count, grid.x.count) == (plan.shape, plan.grid.y.count, plan.grid.x.count)
+    memory = json.loads(Path("out/plan.json").read_bytes())["memory_mb"]
+    assert estimate.memory(config.restorations[0]) == memory
 
 
 def test_derived_datasets_are_smaller_than_their_origin():
@@ -66,59 +73,88 @@ def test_pairs_are_measured_by_their_inputs_or_else_in_their_store():
     assert extent("a", a=pairs).shape == (2, 8, 9)
 
 
-def test_fine_tuned_model_has_the_network_of_its_start_and_a_checkpoint_the_published_one():
-    tuned = counted(model=TRAINED | {"training": {"init_from": "vemdiffuse"}}).description
-    assert network_seconds(tuned.network) == network_seconds(counted().description.network)
-    assert not counted(model=SHIPPED | {"weights": "published.pth"}).description.native
-
-
 def test_grid_follows_the_thickness_and_the_zoom_and_needs_a_voxel_size():
-    assert counted(THICK | {"slice_thickness": 1}).grid.volume == (5 * 3, 40, 48)
-    assert counted(model={"task": "emdiffuse-r", "weights": "emdiffuse-r"}).grid.volume == (5, 80, 96)
+    assert shape_of(THICK | {"slice_thickness": 1}) == (5 * 3, 40, 48)
+    assert shape_of(model={"task": "emdiffuse-r", "weights": "emdiffuse-r"}) == (5, 80, 96)
     with pytest.raises(ConfigError, match="`voxel_size`"):
-        counted({"source": "a.tif"})
+        shape_of({"source": "a.tif"})
 
 
-@pytest.fixture
-def values():
-    """Slices of 3 x 20 tiles, of which 3 x 3 hold tissue."""
-    values = np.zeros((3, 128, 672), np.uint8)
-    values[:, :, :90] = simulated.tissue((3, 128, 90))
-    return values
+def test_stages_are_listed_in_the_order_of_the_pipeline():
+    stages = costs_of(restoring(THICK | {"alignment": {"method": "check"}}))
+    order = "acquire register import_weights decide plan restore stitch pyramid check report"
+    assert " ".join(stages) == order
+    assert stages["register"].bytes == 0, "checking the alignment writes no store"
 
 
-@pytest.mark.parametrize("case", ["raw", "converted", "masked"])
-def test_estimate_counts_the_tiles_with_tissue(values, case):
-    dataset = {"source": "a.tif", "voxel_size": {"z": 30, "y": 10, "x": 10}}
-    if case == "masked":
-        tifffile.imwrite("mask.tif", values[0, ::8, ::8] * (np.arange(84) < 8))
-        dataset["tissue_mask"], values = "mask.tif", np.random.default_rng(0).integers(256, size=values.shape)
-    if case == "converted":
-        write_volume(Path("results/acquired/a.ome.zarr"), values, (30, 10, 10))
-    tifffile.imwrite("a.tif", values.astype(np.uint8), photometric="minisblack")
-    models = {"m": {"task": "vemdiffuse-i", "weights": "linear"}}
-    config = Config.model_validate(
-        {"datasets": {"a": dataset}, "models": models, "restorations": [settings(**MEAN)]}
-    )
-    (cost,) = estimate(config).restorations
-    assert (cost.grid.y.count, cost.grid.x.count) == (3, 20)
-    assert cost.tiles == 2 * 3 * (4 if case == "converted" else 3), (
-        "a store is counted in chunks of 64 pixels"
-    )
+def test_workers_shorten_the_wall_time_but_not_the_work():
+    one, four = (costs_of(restoring(large_stack()), workers)["restore"] for workers in (1, 4))
+    assert [one.wall, four.cpu, 4 * four.wall] == pytest.approx([one.cpu] * 3, rel=0.01)
+    assert one.bytes == pytest.approx(four.bytes) and one.gpu == 0
 
 
-def test_blank_slices_are_found_throughout_the_volume():
-    values = simulated.tissue()[:40, :128, :96].copy()
-    values[30:] = 0
-    tifffile.imwrite("a.tif", values)
-    cost = counted(tiling=SMALL_TILES)
-    assert cost.computed == pytest.approx(30 / 40, abs=0.1)
-    assert cost.work().voxels == pytest.approx(values[:30].size, rel=0.15)
+def test_tiles_that_a_plan_skips_take_no_time():
+    config = restoring(large_stack())
+    whole = costs_of(config, network=1000)["restore"].cpu
+    write_json(layout.plan(layout.RESULTS, "a", "m"), {"skipped": 0.75, "denoiser": "n"})
+    assert costs_of(config, network=1000)["restore"].cpu == pytest.approx(whole / 4, rel=0.01)
+
+
+@pytest.mark.parametrize(("stage", "config"), [("restore", restoring), ("train", training)])
+def test_networks_take_the_time_of_the_device_that_was_timed(stage, config):
+    on_cpu = costs_of(config(), network=1e6)[stage]
+    on_gpu = costs_of(config(), gpu=1e5, has_gpu=True)[stage]
+    assert on_cpu.gpu == 0 and on_gpu.gpu == pytest.approx(on_cpu.cpu / 10, rel=0.01)
+
+
+def test_minutes_end_a_training():
+    assert costs_of(training(minutes=100), network=1e6)["train"].wall == pytest.approx(100 * 60, rel=0.01)
+
+
+def test_patches_need_room():
+    volume = tifffile.imread("iso.tif").size
+    assert 2 * volume < costs_of(training())["patches"].bytes < 100 * volume  # overlapping, in float16
+
+
+def test_restoration_with_a_truth_is_evaluated_and_its_baselines_are_measured_once():
+    datasets = {"iso": CUBIC, "thin": {"keep_every": {"dataset": "iso", "factor": 3}}}
+    restorations = [{"dataset": "thin", "model": "m", "name": name} for name in "bc"]
+    values = {"datasets": datasets, "models": {"m": SHIPPED}}
+    one, two = (costs_of(Config(**values, restorations=restorations[:count])) for count in (1, 2))
+    assert two["evaluate"].cpu == pytest.approx(2 * one["evaluate"].cpu)
+    assert two["baselines"] == one["baselines"] and "keep_every" in one
+
+
+def test_estimate_has_the_times_that_jobs_request_and_these_grow_on_a_slow_machine():
+    config = restoring(THICK | {"alignment": {"method": "elastic"}}, export="tiff")
+    fields = measure_workload(complete_config(config), Path(), lambda name: [Path("a.tif")])
+    work = Workload(config.datasets, limits=DEFAULT_LIMITS, on_cluster=False, **fields)
+    stages, slow = (costs_of(config, host=slowness, network=slowness) for slowness in (1, 3))
+    for rule in ("acquire", "register", "restore", "stitch", "check", "export_result"):
+        job = {"dataset": "a"} | ({} if rule in ("acquire", "register") else {"model": "m"})
+        assert stages[rule].cpu == pytest.approx(work.seconds(rule, job)), rule
+        assert slow[rule].cpu == pytest.approx(3 * stages[rule].cpu)
+
+
+@pytest.mark.parametrize("dtype", [np.uint8, np.uint16])
+def test_disk_holds_the_result_with_its_pyramid_and_the_export_with_the_measured_slices(dtype):
+    measured = tifffile.imread("a.tif").astype(dtype)
+    tifffile.imwrite("a.tif", measured)
+    stages = costs_of(restoring(export="tiff"))
+    plain = VOXELS * measured.itemsize
+    # Each level has an eighth of the voxels of the one before, and 1 + 1/8 + 1/64 + ... is 8/7.
+    assert stages["restore"].bytes + stages["stitch"].bytes == pytest.approx(8 / 7 * plain * COMPRESSION)
+    assert stages["export_result"].bytes == plain + measured.nbytes
+
+
+def test_map_of_floats_needs_room():
+    plain = costs_of(restoring())["restore"].bytes
+    assert costs_of(restoring(sampler={"uncertainty": True}))["restore"].bytes == pytest.approx(5 * plain)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "depth"), [("four-tasks", 60), ("demo-train", 61)])
-def test_demos_with_all_four_tasks_are_counted(name, depth, samples):
+def test_demos_with_all_four_tasks_are_shape_of(name, depth, samples):
     Path("samples").symlink_to(samples)
-    work = estimate(read_config(ROOT / f"config/{name}.yaml"))
-    assert work.restorations[0].grid.volume == (depth, 184, 184)
+    work = Estimate(read_config(ROOT / f"config/{name}.yaml"))
+    assert next(iter(work.grids.values())).volume == (depth, 184, 184)

@@ -10,15 +10,16 @@ from estimating import CUBIC, DENOISER, SHIPPED, THICK, TRAINED, large_stack, re
 from helpers import write_volume
 from own_models import own
 
-from emdiffuse.config import Config, Restoration, Training, layout
+from emdiffuse.config import Config, Model, Restoration, Training, layout
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.costs.work import WorkSize
 from emdiffuse.project.completion import complete_config
-from emdiffuse.project.estimation.costs import WorkSize
 from emdiffuse.project.estimation.workload import (
     Planned,
     Workload,
     measure_workload,
     requested_minutes,
+    size_of_patches,
     training_minutes,
 )
 from emdiffuse.restoration.planning.planner import make_plan
@@ -122,7 +123,8 @@ def test_model_that_is_still_to_be_trained_costs_as_much_as_its_start_or_its_set
     ],
 )
 def test_large_restoration_gets_the_workers_that_are_set_or_that_the_site_runs(limit, fields, workers):
-    assert large({"restore": limit}, **fields).workers("restore", JOB) == workers
+    config = restoring(large_stack((2000, 65536, 65536)))
+    assert workload(config, {"restore": limit}, **fields).workers("restore", JOB) == workers
 
 
 @pytest.mark.parametrize("rule", ["restore", "stitch"])
@@ -215,3 +217,21 @@ def test_job_requests_twice_its_estimate_between_ten_minutes_and_a_day():
 def test_training_requests_more_than_its_minutes_but_at_most_a_day():
     assert 90 + 5 < training_minutes(Training(steps=10**5, minutes=90)) < 180
     assert training_minutes(Training(steps=10**5)) == DAY
+
+
+@pytest.mark.parametrize("task", ["emdiffuse-n", "vemdiffuse-i", "vemdiffuse-a"])
+def test_patches_grow_with_the_data_up_to_their_limit(task):
+    factor = {} if task == "emdiffuse-n" else {"factor": 4}
+    model = Model(task=task, datasets=["a"], patches={"size": 32, "limit": 5000}, **factor)
+    few, more, many = (size_of_patches(model, voxels).items for voxels in (1e5, 2e5, 1e9))
+    assert more == pytest.approx(2 * few, rel=0.02) and many == 5000
+
+
+def test_patches_include_the_blocks_that_are_restored_for_them():
+    def restoring(voxels, limit):
+        patches = {"limit": limit, "restored_planes": True}
+        model = Model(task="vemdiffuse-a", datasets=["a"], factor=6, patches=patches)
+        return size_of_patches(model, voxels).network
+
+    assert 0 < restoring(10**6, 6000) < restoring(10**10, 6000) < restoring(10**10, 60000) / 5
+    assert restoring(10**12, 6000) == pytest.approx(restoring(10**10, 6000))

@@ -5,7 +5,7 @@ from graphlib import TopologicalSorter
 
 import pytest
 
-from emdiffuse.project.estimation.costs import WorkSize
+from emdiffuse.costs.work import WorkSize
 from emdiffuse.project.estimation.workload import Workload
 from emdiffuse.project.running.cluster.groups import (
     MAX_JOBS_PER_GROUP,

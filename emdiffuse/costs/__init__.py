@@ -1,0 +1,1 @@
+"""What work costs: one table of `rates`, one count of the `work`, and the `speed` of this machine."""
