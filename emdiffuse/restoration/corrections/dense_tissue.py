@@ -13,6 +13,7 @@ Images are (y, x); see `cell_spectra` for cells, bands and levels. The few numbe
 the CPU, because a GPU would spend its time on launching their many small operations.
 """
 
+from math import log
 from typing import NamedTuple
 
 import torch
@@ -31,7 +32,7 @@ from emdiffuse.restoration.corrections.cell_spectra import (
 )
 
 EDGE_CELLS = 2
-"""Cells beside a blank one that its edge affects: one holds the edge, and the next is pooled with it."""
+"""Cells that the edge of a ground affects: one holds the edge, and the next is pooled with it."""
 SHARP_EDGE_LEVEL = 4
 """Level of the result, relative to the typical one of the scan, from which a cell holds a sharp edge."""
 MIN_TISSUE_CELLS = 24
@@ -51,10 +52,8 @@ COARSE_TOLERANCE = 1.6
 """Excess that such a scan may lose, raised to `COARSE_EXPONENT`, if its finest band is all noise."""
 MIN_COARSE_FRACTION = 0.1
 """Fraction that it always gets back, as grainy tissue looks like noise everywhere."""
-COARSE_PLAINNESS_RANGE = (0.1, 0.2)
+COARSE_PLAINNESS_RANGE = (0.07, 0.5)
 """Its coarse power, relative to the typical one, between which a cell turns from resin into tissue."""
-COARSE_STRUCTURE_RANGE = (0.5, 1.0)
-"""The same for the coarse power that is left, relative to that removed."""
 DEBLURRING_ROUNDS = 2
 """Rounds of back-projection that recover the measured pixels from their enlargement."""
 NOISIER_LEVELS = (1.15, 2.3)
@@ -244,13 +243,14 @@ def _coarse_fractions(excess: Tensor, typical: TypicalCell) -> Tensor:
 def _is_clear_of_resin(cells: CellPowers, typical: TypicalCell) -> Tensor:
     """Return from 0 to 1 whether a coarse scan shows structure in each cell, and in all cells around it.
 
-    Resin is plain in both the scan and the result; vesicles can be so in the result alone. The edge of a
-    specimen counts as resin, or it would get a coat of noise.
+    The power of single cells scatters widely. It is therefore pooled, and judged by a gentle ramp, or an even
+    grain would get holes. The edge of a specimen counts as resin, or it would get a coat of noise.
     """
-    is_rich = _ramp(cells.scan[:1] / typical.power[:1], COARSE_PLAINNESS_RANGE)
-    is_kept = _ramp(cells.left[:1] / (cells.removed[:1] + EPSILON), COARSE_STRUCTURE_RANGE)
-    is_resin = 1 - is_rich.maximum(is_kept)
-    return 1 - F.max_pool2d(is_resin, 3, stride=1, padding=1)
+    low, high = COARSE_PLAINNESS_RANGE
+    richness = pool_powers((cells.scan[:1] / typical.power[:1]).clamp(low / 2, 2 * high).log())
+    is_resin = 1 - _ramp(richness, (log(low), log(high)))
+    is_near_resin = F.max_pool2d(is_resin, 2 * EDGE_CELLS + 1, stride=1, padding=EDGE_CELLS)
+    return 1 - pool_powers(is_near_resin)
 
 
 def _has_structure(cells: CellPowers) -> Tensor:
