@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from functools import partial
 from typing import NamedTuple
 
+import numpy as np
 import torch
 from torch import Tensor
 
@@ -31,6 +32,7 @@ from emdiffuse.models.neighbours.networks import estimate_error
 from emdiffuse.models.neighbours.student import fuse_by_student
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.dense_tissue import TypicalCell, erased_tissue
+from emdiffuse.restoration.corrections.particles import find_particles, ground_weight
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.restoration.running.noise import tile_noise
 
@@ -101,11 +103,21 @@ def restore_bounded(
 
 
 def fuse_array(model: RestorationModel, stack: FloatArray) -> FusedSlice[FloatArray]:
-    """Apply `fuse_tensors` to an array, and put back its dense tissue, as a restoration would."""
+    """Apply `fuse_tensors` to an array, with the rules of a restoration for dense tissue and particles."""
     slices = as_tensor(stack, model.working_device)
-    denoised, average, fraction = fuse_tensors(model, slices)
-    denoised = denoised + _erased_from_stack(slices, denoised, None)
+    denoised, average, fraction = _fuse_bounded(model, slices)
+    found = [find_particles(np.asarray(image, np.float32), slices.device) for image in stack]
+    if any(found):
+        pairs = zip(found, slices, strict=True)
+        hidden = torch.stack([particles.hide(image) if particles else image for particles, image in pairs])
+        weight = ground_weight(filter(None, found), [(slices[0], hidden[0])])
+        denoised = torch.lerp(denoised, _fuse_bounded(model, hidden).denoised, weight)
     return FusedSlice(denoised.cpu().numpy(), average.cpu().numpy(), fraction)
+
+
+def _fuse_bounded(model: RestorationModel, stack: Tensor) -> FusedSlice[Tensor]:
+    fused = fuse_tensors(model, stack)
+    return fused._replace(denoised=fused.denoised + _erased_from_stack(stack, fused.denoised, None))
 
 
 @torch.inference_mode()

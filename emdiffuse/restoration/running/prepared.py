@@ -41,6 +41,7 @@ from emdiffuse.restoration.corrections.exposure import LocalExposure, local_expo
 from emdiffuse.restoration.corrections.filled_in import filling_error
 from emdiffuse.restoration.corrections.local_flicker import LocalFlicker, local_flicker
 from emdiffuse.restoration.corrections.margins import substitution_weights, unmeasured_mask
+from emdiffuse.restoration.corrections.particles import Particles, find_particles
 from emdiffuse.restoration.corrections.shares import PixelVerdicts
 from emdiffuse.restoration.planning.footprint import CARRIED_SLICES, tiles_per_region
 from emdiffuse.restoration.planning.plan import Plan, with_matched_ranges
@@ -101,14 +102,16 @@ class SliceCache:
             tiles_per_region(grid)
         )
 
-    def denoised(self, z: int, origin: Origin, denoise: Callable[[], DenoisedSlice]) -> DenoisedSlice:
+    def denoised(
+        self, z: int, origin: Origin, hides_particles: bool, denoise: Callable[[], DenoisedSlice]
+    ) -> DenoisedSlice:
         """Return a denoised slice, which is computed only if it is not cached.
 
         A worker visits every tile position (y, x) in its region of the volume before it moves on along z,
         where the next gap needs the same slices again. By then `recent` has evicted them, so the last few
         denoised slices are also kept for each position.
         """
-        key = ("denoised", z, origin)
+        key = ("denoised", z, origin, hides_particles)
         carried = self._carried.get(origin, lambda: ThreadSafeCache(CARRIED_SLICES))
         denoised: DenoisedSlice = self.recent.get(key, partial(carried.get, key, denoise))
         return denoised
@@ -137,14 +140,19 @@ class SliceSource:
 
         images = {}
         along_columns = {}
+        particles = {}
         for z in sorted(needed):
             read = partial(self._read_slice, z, yx_box)
-            images[z], along_columns[z] = self.recent.get(("image", z, origin), read)
+            images[z], along_columns[z], found = self.recent.get(("image", z, origin), read)
+            if found:
+                particles[z] = found
         substitutions = [] if self.plan.images else self._substitutions(numbers, origin)
         exposure = None
         if self.plan.by_cell and not self.plan.published_range:
             exposure = local_exposure(self._scaled, numbers, yx_box, self.model.working_device)
-        return TileSlices(self, tile, yx_box, numbers, images, along_columns, substitutions, exposure)
+        return TileSlices(
+            self, tile, yx_box, numbers, images, along_columns, substitutions, exposure, particles
+        )
 
     def verdicts(self, z: int, origin: Origin) -> PixelVerdicts:
         """Return the verdicts on a slice in a tile."""
@@ -219,10 +227,11 @@ class SliceSource:
             self.denoiser, plan.shape[1:], read, is_one_tile, plan.sampler, self.cache.probes
         )
 
-    def _read_slice(self, z: int, yx_box: Box) -> tuple[Tensor, bool]:
-        """Return a slice, and whether it was scanned along its columns."""
+    def _read_slice(self, z: int, yx_box: Box) -> tuple[Tensor, bool, Particles | None]:
+        """Return a slice, whether it was scanned along its columns, and its particles."""
         pixels = self._read_pixels(z, yx_box)
-        return self.upload(pixels), is_scanned_along_columns(pixels)
+        particles = find_particles(pixels, self.model.working_device, self.plan.scale)
+        return self.upload(pixels), is_scanned_along_columns(pixels), particles
 
     def _read_pixels(self, z: int, yx_box: Box) -> NDArray[np.float32]:
         plan = self.plan
@@ -259,6 +268,8 @@ class TileSlices:
     * stand_ins: how the unmeasured pixels of each are filled from the others; see
       `margins.substitution_weights`.
     * exposure: the local range in which the model sees them, unless it is that of the whole slices.
+    * particles: those of the images that have any; see `corrections.particles`.
+    * hides_particles: whether this is the input of the second pass, in which they are clipped.
     """
 
     source: SliceSource
@@ -269,11 +280,18 @@ class TileSlices:
     along_columns: dict[int, bool]
     stand_ins: list[Tensor]
     exposure: LocalExposure | None
+    particles: dict[int, Particles]
+    hides_particles: bool = False
 
     @property
     def origin(self) -> Origin:
         """The first row and column."""
         return self.yx_box[0].start, self.yx_box[1].start
+
+    def without_particles(self) -> TileSlices:
+        """Return the same input with its particles hidden."""
+        hidden = {z: particles.hide(self.images[z]) for z, particles in self.particles.items()}
+        return replace(self, images=self.images | hidden, particles={}, hides_particles=True)
 
     def verdicts(self, z: int) -> PixelVerdicts:
         """Return the verdicts on a slice."""
@@ -321,7 +339,7 @@ class TileSlices:
                 return DenoisedSlice(estimate, view.convert_image(tissue))
             return DenoisedSlice(SliceEstimate(view.convert_image(image + tissue)[None], deviation), None)
 
-        return source.cache.denoised(z, self.origin, denoise)
+        return source.cache.denoised(z, self.origin, self.hides_particles, denoise)
 
     def restored(self, z: int) -> SliceEstimate:
         """Return a slice as the denoiser restores it with the plan's sampler."""
@@ -357,6 +375,6 @@ class TileSlices:
         bands = cached_bands(tuple(stack.shape[1:]), stack.device)
         spectra = []
         for n, image in zip(numbers, stack.split(1), strict=True):
-            key = ("spectrum", n, self.origin, view)
+            key = ("spectrum", n, self.origin, view, self.hides_particles)
             spectra.append(self.source.recent.get(key, partial(bands.spectra, image)))
         return view, NoisyStack(stack, torch.cat(spectra), self.typical_cell(z))

@@ -1,0 +1,145 @@
+"""Keep very bright or dark objects from spoiling the ground around them.
+
+A network spreads about 0.1 % of any object over its field of view. Beside a *particle*, whose contrast is
+dozens of times the spread of its *ground*, that shows as a square of weave. A tile with particles is
+therefore restored twice: as it is, and with the particles clipped to a little beyond the ground. The
+particles come from the first pass, and the ground around them from the second.
+
+The rule compares a particle only with its surroundings, so neither the intensity range of the slice nor the
+number of particles matters. Images are (y, x), and divide into square *cells*. They are searched on the CPU
+as they are read, so that a GPU need not wait for the answer.
+"""
+
+from collections.abc import Iterable
+from functools import reduce
+from itertools import product
+from typing import NamedTuple
+
+import numpy as np
+import torch
+import torch.nn.functional as F
+from numpy.lib.stride_tricks import sliding_window_view
+from numpy.typing import NDArray
+from torch import Tensor
+
+from emdiffuse.core.networks.mean import binomial_filter
+from emdiffuse.models.devices import upload
+
+CELL_SIZE = 16
+"""Side of a cell, in pixels."""
+SAMPLE_POSITIONS = (4, 6, 8, 10)
+"""The rows and columns that are sampled in a cell. They lie close, so as to fit between dense particles."""
+GROUND_RADIUS = 4
+"""Distance in cells up to which the ground is measured."""
+SPREAD_QUANTILE = 0.25
+"""Quantile of the spreads of these cells that counts as the ground's; the others may hold edges."""
+MIN_GROUND_CELLS = 6
+"""Number of cells that make up that quantile in a corner."""
+MAX_GROUND_SPREAD = 3
+"""Multiple of that spread up to which a cell helps to measure the level of the ground."""
+LEVEL_QUANTILE = 0.1
+"""Quantile of their means that counts as this level. It is low, so that wide bright objects stand out."""
+MIN_SPREAD = 1e-5
+"""Spread below which a cell is blank, in units of half the intensity range."""
+CONTRAST_RANGE = (60, 80)
+"""Multiples of the ground's spread between which an object turns into a particle."""
+SHOWN_CONTRAST = 10
+"""The multiple to which particles are clipped."""
+GRAIN_SHIFTS = (17, 37, 79)
+"""Distances in pixels from which the grain of the ground is copied into them."""
+REACH_CELLS = 3
+"""Distance in cells up to which a particle spoils the ground."""
+Values = NDArray[np.float32]
+
+
+class Particles(NamedTuple):
+    """The particles of an image, as maps (row, column) of its cells.
+
+    * low, high: the values to which they are clipped.
+    * nearness: from 0 to 1, whether a cell is within their reach.
+    """
+
+    low: Tensor
+    high: Tensor
+    nearness: Tensor
+
+    def hide(self, image: Tensor) -> Tensor:
+        """Return the image with its particles clipped, and covered with the grain of the ground.
+
+        Without that grain, a network would take the noise beside them for structure, and leave it.
+        """
+        clipped = image.clamp(_to_pixels(self.low, image), _to_pixels(self.high, image))
+        is_ground = clipped == image
+        ground = image.where(is_ground, torch.nan)
+        grain = ground - binomial_filter(binomial_filter(ground[None], 1), 2)[0]
+        for distance, axis, sign in product(GRAIN_SHIFTS, (0, 1), (1, -1)):
+            grain = grain.where(grain.isfinite(), grain.roll(sign * distance, axis))
+        return image.where(is_ground, clipped + grain.nan_to_num(0))
+
+
+def find_particles(image: Values, device: torch.device, scale: int = 1) -> Particles | None:
+    """Return the particles of an image that was enlarged by `scale`, on a device; None if it has none."""
+    side = CELL_SIZE * scale
+    rows, columns = (-length % side for length in image.shape)
+    if rows or columns:
+        image = np.pad(image, ((0, rows), (0, columns)), "symmetric")
+    positions = [scale * position for position in SAMPLE_POSITIONS]
+    samples = np.stack([image[y::side, x::side] for y, x in product(positions, repeat=2)])
+    spreads = samples.std(0)
+    spreads[spreads < MIN_SPREAD] = np.inf  # blank cells are no ground
+    low, high = CONTRAST_RANGE
+    if np.count_nonzero(low * spreads < np.ptp(image)) < MIN_GROUND_CELLS:  # true of most images
+        return None
+    level, spread = _ground(samples.mean(0), spreads)
+
+    # The first axis holds the bright side, and the negated dark side.
+    extremes = np.stack([_cell_extremes(np.maximum, image, side), -_cell_extremes(np.minimum, image, side)])
+    levels = np.stack([level, -level])
+    contrast = _contrast_within_reach(extremes, levels)
+    nearness = ((contrast / spread - low) / (high - low)).clip(0, 1)
+    if not nearness.any():
+        return None
+
+    # Deep within a wide object, the ground is that object, and clipping gains nothing.
+    limits = levels + SHOWN_CONTRAST * spread
+    nearness *= _contrast_within_reach(np.minimum(extremes, limits), levels) < contrast / 2
+    return Particles(*upload(np.stack([-limits[1], limits[0], nearness]), device)) if nearness.any() else None
+
+
+def ground_weight(particles: Iterable[Particles], shown: Iterable[tuple[Tensor, Tensor]]) -> Tensor:
+    """Return the weight (y, x) of the pass that hides the particles.
+
+    * particles: those of all slices that take part in a result.
+    * shown: the slices that the result consists of, each as it is and with its particles hidden.
+    """
+    nearness = torch.stack([each.nearness for each in particles]).amax(0)
+    is_clipped = torch.stack([image != hidden for image, hidden in shown]).any(0)
+    return _to_pixels(nearness, is_clipped) * ~is_clipped
+
+
+def _to_pixels(cells: Tensor, like: Tensor) -> Tensor:
+    return F.interpolate(cells[None, None], like.shape, mode="bilinear")[0, 0]
+
+
+def _ground(means: Values, spreads: Values) -> tuple[Values, Values]:
+    """Return the level and the spread of the ground around each cell."""
+    side = 2 * GROUND_RADIUS + 1
+    padded = np.pad([means, spreads], [(0, 0), *[(GROUND_RADIUS, GROUND_RADIUS)] * 2], "symmetric")
+    means, spreads = sliding_window_view(padded, (side, side), (1, 2)).reshape(2, *means.shape, -1)
+    spread = np.sort(spreads)[..., int(SPREAD_QUANTILE * side**2), None]
+    is_ground = spreads <= MAX_GROUND_SPREAD * spread
+    rank = (LEVEL_QUANTILE * np.count_nonzero(is_ground, -1, keepdims=True)).astype(int)
+    level = np.take_along_axis(np.sort(np.where(is_ground, means, np.inf)), rank, -1)
+    return level[..., 0], spread[..., 0].clip(max=1)  # the spread of a blank region is infinite
+
+
+def _cell_extremes(extreme: np.ufunc, image: Values, side: int) -> Values:
+    strips = extreme.reduce(image.reshape(-1, side, image.shape[1]), axis=1)
+    return reduce(extreme, (strips[:, x::side] for x in range(side)))
+
+
+def _contrast_within_reach(extremes: Values, levels: Values) -> Values:
+    """Return how far the extremes (side, row, column) within reach of each cell lie beyond its level."""
+    nearby = F.max_pool2d(torch.from_numpy(extremes), 2 * REACH_CELLS + 1, stride=1, padding=REACH_CELLS)
+    contrast: Values = (nearby.numpy() - levels).max(0)
+    return contrast
