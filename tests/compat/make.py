@@ -4,6 +4,9 @@
 
 writes ``NAME.tar.xz`` beside this file, from simulated tissue. `replay.py` opens, resumes and runs them
 again with every later version. Its ``record.json`` holds the commands, checksums and hashes.
+
+Make one only for a new stored form. Commit it, remove it in the next commit, and list the hash that
+``git hash-object`` gives for it in `stored_releases.py`.
 """
 
 import hashlib

@@ -10,6 +10,7 @@ import tifffile
 import torch
 from helpers import write_volume
 from learning import model_settings
+from stored_releases import BEFORE_VERSION_1, archive_of
 
 from emdiffuse.cli import app
 from emdiffuse.config import Restoration, validate
@@ -20,8 +21,6 @@ from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.train import train
-
-EARLY = Path(__file__).with_name("d972d96.tar.gz")
 
 
 @pytest.mark.parametrize("kind", MIGRATIONS)
@@ -55,7 +54,7 @@ def test_incomplete_checkpoint_is_refused(store, tmp_path):
 
 
 def test_files_older_than_version_1_are_read(tmp_path, monkeypatch):
-    with tarfile.open(EARLY) as packed:
+    with tarfile.open(archive_of(BEFORE_VERSION_1, tmp_path)) as packed:
         packed.extractall(tmp_path)
     monkeypatch.chdir(tmp_path)
     assert open_volume(Path("results/registered/noisy.ome.zarr")).made.stage == "register"

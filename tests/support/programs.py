@@ -5,6 +5,7 @@ import shutil
 import subprocess
 from importlib.util import find_spec
 from pathlib import Path
+from typing import NoReturn
 
 import pytest
 
@@ -19,6 +20,7 @@ COMMANDS = {
 }
 IMAGEJ = Path("/usr/share/java/ij.jar")
 DATA = "EMDIFFUSE_DATA"
+HISTORY = "the git history"
 REMEDIES = {
     "Xvfb": "apt-get install xvfb",
     "Chromium": "apt-get install chromium",
@@ -29,6 +31,7 @@ REMEDIES = {
     "micromamba": "install micromamba as its manual describes",
     "pylibCZIrw": "apt-get install cmake g++ libeigen3-dev libzstd-dev && make czi",
     "a CUDA build of PyTorch": "make env TORCH=cu132",
+    HISTORY: "git fetch --unshallow, in a clone",
     DATA: f"export {DATA}=FOLDER, with the real data that CONTRIBUTING.md lists",
 }
 
@@ -49,12 +52,15 @@ def find(program: str) -> str | None:
 
 
 def require(program: str) -> str:
-    """Return the path of a program, or skip the test if it is missing; in CI, fail the test instead."""
-    if path := find(program):
-        return path
+    """Return the path of a program, or report that it is missing."""
+    return find(program) or report_missing(program)
+
+
+def report_missing(need: str) -> NoReturn:
+    """Skip the test that lacks something; in CI, fail it instead."""
     if os.environ.get("CI", "").lower() in ("true", "1"):
-        pytest.fail(f"{program} is missing: {REMEDIES[program]}", pytrace=False)
-    pytest.skip(f"{program} is missing")
+        pytest.fail(f"{need} is missing: {REMEDIES[need]}", pytrace=False)
+    pytest.skip(f"{need} is missing")
 
 
 def real_data() -> Path:
