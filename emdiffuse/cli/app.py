@@ -295,7 +295,7 @@ def source_option(metavar: str, help: str, **options: Any) -> Any:
     return typer.Option(metavar=metavar, parser=source_text, help=help, **options)
 
 
-DEVICE_HELP = "auto, cpu, a CUDA device such as cuda:0, or mps (Apple)."
+DEVICE_HELP = "auto, cpu, gpu, the number of a GPU, or PyTorch's name for it, such as cuda:0 or mps."
 DeviceOption = Annotated[str, typer.Option(help=DEVICE_HELP)]
 OverwriteOption = Annotated[
     bool,

@@ -32,7 +32,7 @@ class Request:
     * override: whether `voxel_size` or `factor` takes precedence over the file.
     * thickness: for a volume, the fraction of the slice spacing that each slice integrates over.
     * reading: which part of the file to read.
-    * device: "auto", "cpu", a CUDA device or "mps".
+    * device: a name that `models.devices.resolve_device` accepts.
     * precision: numerical precision of the network; see `models.networks.precision`.
     * repair: whether doubtful slices of a volume are restored like gaps, rather than refused.
     * stripes, brightness: whether stripes are removed, and the slices of a volume get the same brightness.

@@ -100,7 +100,8 @@ CONVERTERS: dict[str, Callable[[Any], Any]] = {
     "tissue_mask": _parse_mask,
     "tile": lambda value: parse(Tiling, {"tile": value}, "settings"),
     "thickness": _parse_thickness,
-    **dict.fromkeys(("device", "align"), lambda value: value.lower() if isinstance(value, str) else value),
+    "device": lambda value: str(value).lower(),  # also a number, or a `torch.device`
+    "align": lambda value: value.lower() if isinstance(value, str) else value,
     **dict.fromkeys(("denoiser", "override", "repair"), lambda value: value),
 }
 """Keywords other than the keys of `Reading` and `Sampler`, and how they become fields of `Enhancement`."""

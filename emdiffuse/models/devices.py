@@ -3,6 +3,7 @@
 Conventions
 -----------
 * A GPU is used only if the installed PyTorch has kernels for its generation ("compute capability").
+* A GPU is *busy* if it cannot be opened, because it is full, or in exclusive mode and taken.
 * One thread at a time runs networks on a GPU (`device_lock`).
 * On an Apple GPU, only the networks run; all other work stays on the CPU (`RestorationModel.working_device`).
   Two threads that use such a GPU at once crash the process (PyTorch issue 197805), and it has no float64.
@@ -42,28 +43,38 @@ _GPU_LOCK = threading.RLock()
 
 
 def resolve_device(device: str) -> str:
-    """Resolve "auto", "cpu", "cuda", "cuda:N" or "mps" to a usable device, or raise `ConfigError`."""
+    """Resolve "auto", "gpu", a GPU's number or PyTorch's name to a usable device, or raise `ConfigError`."""
     device = device.lower()
     has_apple_gpu = torch.backends.mps.is_available()
     if device == "auto":
-        return _first_gpu() or ("mps" if has_apple_gpu else "cpu")
+        return _first_gpu() or ("mps" if has_apple_gpu else _cpu_instead_of_gpu())
+    gpu_kind = "mps" if has_apple_gpu else "cuda"
+    if device == "gpu":
+        device = _first_gpu() or gpu_kind
+    elif device.isdecimal():
+        device = f"{gpu_kind}:{int(device)}"
     kind, _, number = device.partition(":")
     if kind not in ("cpu", "cuda", "mps") or (number and not number.isdecimal()):
-        raise ConfigError(f"--device: there is no device '{device}'; give auto, cpu, cuda, cuda:0 or mps")
+        raise ConfigError(f"--device: there is no device '{device}'; give auto, cpu, gpu, cuda:0 or mps")
     if kind == "cuda":
-        count = _gpu_count()
-        if int(number or 0) >= count:
-            available = f"GPUs are numbered from 0 to {count - 1}" if count else "PyTorch finds no CUDA GPU"
-            raise ConfigError(
-                f"--device: there is no '{device}' on this machine: {available}; use `--device auto`"
-            )
-        if reason := explain_unusable_gpu(int(number or 0)):
-            raise ConfigError(f"--device: {reason}; or use `--device cpu`")
-    if kind == "mps" and not has_apple_gpu:
+        _require_nvidia_gpu(device, int(number or 0))
+    if kind == "mps" and not (has_apple_gpu and int(number or 0) == 0):
+        available = "it has one Apple GPU" if has_apple_gpu else "PyTorch finds no Apple GPU"
         raise ConfigError(
-            "--device: there is no 'mps' on this machine: PyTorch finds no Apple GPU; use `--device auto`"
+            f"--device: there is no '{device}' on this machine: {available}; use `--device auto`"
         )
-    return device
+    return device if kind == "cuda" else kind
+
+
+def _require_nvidia_gpu(device: str, number: int) -> None:
+    count = _gpu_count()
+    if number >= count:
+        available = f"GPUs are numbered from 0 to {count - 1}" if count else "PyTorch finds no CUDA GPU"
+        raise ConfigError(
+            f"--device: there is no '{device}' on this machine: {available}; use `--device auto`"
+        )
+    if reason := _explain_failing_gpu(number):
+        raise ConfigError(f"--device: {reason}; or use `--device cpu`")
 
 
 def usable_gpus() -> list[int]:
@@ -76,23 +87,50 @@ def _gpu_count() -> int:
 
 
 def _first_gpu() -> str | None:
-    """Return the first NVIDIA GPU that PyTorch can use; if there is none, log the reason once."""
-    if usable := usable_gpus():
-        return f"cuda:{usable[0]}" if usable[0] else "cuda"
-    reason = explain_unusable_gpu(0) if _gpu_count() else _explain_invisible_gpu()
+    """Return the first NVIDIA GPU that this process can use now."""
+    for number in usable_gpus():
+        if explain_busy_gpu(number) is None:
+            return f"cuda:{number}" if number else "cuda"
+    return None
+
+
+def _cpu_instead_of_gpu() -> str:
+    """Return "cpu", and log once why a GPU that is there cannot be used."""
+    reason = _explain_missing_gpu()
     if reason is not None and reason not in _warned:
         _warned.add(reason)
         logger.warning(
             "running without a GPU: %s", reason, extra=REPEAT_IN_WORKFLOW_LOG if _holds_real_gpu() else None
         )
-    return None
+    return "cpu"
 
 
 def require_usable_gpu() -> None:
-    """Raise `AccessError` if this job holds an NVIDIA GPU that PyTorch cannot use."""
+    """Raise `AccessError` if this job holds NVIDIA GPUs, of which PyTorch cannot use any."""
     if not usable_gpus() and _holds_real_gpu():
-        reason = explain_unusable_gpu(0) if _gpu_count() else _explain_invisible_gpu()
+        reason = _explain_missing_gpu()
         raise AccessError(f"{reason}; to compute on the CPU instead, set the resource unusable_gpu to warn")
+
+
+def _explain_missing_gpu() -> str | None:
+    return _explain_failing_gpu(0) if _gpu_count() else _explain_invisible_gpu()
+
+
+def _explain_failing_gpu(number: int) -> str | None:
+    return explain_unusable_gpu(number) or explain_busy_gpu(number)
+
+
+def explain_busy_gpu(number: int) -> str | None:
+    """Open an NVIDIA GPU for this process, and explain why that fails; return None if it works.
+
+    A card in exclusive mode then admits no other process, so only one that will compute on it may ask.
+    """
+    try:
+        torch.cuda.mem_get_info(number)
+    except RuntimeError as error:
+        cause = str(error).partition("\n")[0]
+        return f'GPU {number} cannot be opened ("{cause}"); wait for the programs that `nvidia-smi` lists'
+    return None
 
 
 def _was_given_a_gpu() -> bool:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import torch
 
-from emdiffuse.models.devices import usable_gpus
+from emdiffuse.models.devices import explain_busy_gpu, usable_gpus
 from emdiffuse.runtime.files.locks import lock_file
 
 SLOTS_PER_GPU = 16
@@ -27,19 +27,21 @@ def claimed_devices(device: str, processes: int, worker: int = 1) -> Iterator[li
     Each process gets the GPU with the fewest workers. To break ties, the GPUs are tried in cyclic order,
     beginning with the first for `worker` 1, with the second for worker 2, and so on.
     """
-    usable = usable_gpus() if device == "auto" and torch.cuda.device_count() > 1 else []
+    usable = usable_gpus() if device in ("auto", "gpu") and torch.cuda.device_count() > 1 else []
     if len(usable) < processes:
         yield [device] * processes
         return
     first = (worker - 1) % len(usable)
     remaining = usable[first:] + usable[:first]
-    claimed = []
+    claimed: list[str] = []
     with ExitStack() as locks:
-        for _ in range(processes):
+        while remaining and len(claimed) < processes:
             number = _claim_gpu(remaining, locks)
             remaining.remove(number)
-            claimed.append(f"cuda:{number}")
-        yield claimed
+            # A GPU that is meant for another process must not be opened here.
+            if processes > 1 or explain_busy_gpu(number) is None:
+                claimed.append(f"cuda:{number}")
+        yield claimed or [device]
 
 
 def _claim_gpu(numbers: list[int], locks: ExitStack) -> int:

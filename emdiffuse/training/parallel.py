@@ -24,7 +24,7 @@ from numpy.typing import NDArray
 from torch import Tensor, nn
 
 from emdiffuse.core.devices import to_device
-from emdiffuse.models.devices import resolve_device, upload
+from emdiffuse.models.devices import resolve_device, upload, usable_gpus
 from emdiffuse.runtime.errors import ConfigError, LaunchError
 from emdiffuse.runtime.interruption import Interrupted
 
@@ -109,17 +109,15 @@ class ProcessRank:
 
 @contextmanager
 def process_group(device: str) -> Iterator[ProcessRank]:
-    """Join the process group; with "auto" or "cuda", each process uses its own GPU."""
-    device_name = resolve_device(device)
+    """Join the process group; unless `device` names one GPU, each process uses its own."""
     size = int(os.environ.get("WORLD_SIZE", 1))
     rank = int(os.environ.get("RANK", 0))
-    if size > 1 and device_name == "cuda":
+    if size > 1 and device.lower() in ("auto", "gpu", "cuda") and (usable := usable_gpus()):
         local_rank = int(os.environ.get("LOCAL_RANK", rank))
-        if local_rank >= torch.cuda.device_count():
-            raise ConfigError(
-                f"{local_rank + 1} processes on a machine with {torch.cuda.device_count()} GPUs"
-            )
-        device_name = f"cuda:{local_rank}"
+        if local_rank >= len(usable):
+            raise ConfigError(f"{local_rank + 1} processes on a machine with {len(usable)} GPUs")
+        device = f"cuda:{usable[local_rank]}"
+    device_name = resolve_device(device)
     ranks = ProcessRank(torch.device(device_name), rank if size > 1 else 0, size)
     if device_name.startswith("cuda:"):  # otherwise pinned memory and NCCL also occupy GPU 0
         torch.cuda.set_device(ranks.device)

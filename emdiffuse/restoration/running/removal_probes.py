@@ -7,7 +7,7 @@ depend on the tiles. Boxes are in pixels of the result.
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from itertools import pairwise, product
 from math import ceil, prod
 
@@ -21,7 +21,7 @@ from emdiffuse.config import Sampler
 from emdiffuse.core.boxes import Box, round_up_to_multiple, shape_of
 from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.core.tiles import TILE_MULTIPLE
-from emdiffuse.models.devices import upload
+from emdiffuse.models.devices import DeviceError, translate_device_errors, upload
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.corrections.cell_spectra import CELL_SIZE, EPSILON, band_powers
 from emdiffuse.restoration.corrections.denoising import scan_and_result
@@ -112,12 +112,29 @@ class RemovalProbes:
     def _measure(self, slices: Sequence[int], block: Box, view: NetworkView) -> TypicalCell:
         boxes = self._probe_boxes(slices[self.model.description.context], block)
         mosaics = [np.block([[self.read_probe(z, box) for box in row] for row in boxes]) for z in slices]
-        stack = view.convert_image(upload(np.stack(mosaics), self.model.working_device))
+        try:
+            return self._typical_of(np.stack(mosaics), view, self.model)
+        except DeviceError as error:
+            if not error.out_of_memory:
+                raise
+        # Unlike a tile, a probe cannot shrink, as the result would change.
+        return self._typical_of(np.stack(mosaics), view, self._model_on_cpu)
+
+    @cached_property
+    def _model_on_cpu(self) -> RestorationModel:
+        return RestorationModel.load(self.model.directory)
+
+    @translate_device_errors()
+    def _typical_of(
+        self, mosaics: NDArray[np.float32], view: NetworkView, model: RestorationModel
+    ) -> TypicalCell:
+        """Return what a model typically removes from the first of some mosaics (slice, y, x)."""
+        stack = view.convert_image(upload(mosaics, model.working_device))
         # A probe is no step of the tile's progress, but the many steps of a published one can be cancelled.
-        with after_each_evaluation(lambda: None) if self.model.description.native else nullcontext():
-            scan, result = scan_and_result(self.model, stack, self.sampler)
+        with after_each_evaluation(lambda: None) if model.description.native else nullcontext():
+            scan, result = scan_and_result(model, stack, self.sampler)
         slice_cells = prod(ceil(length / self.cell) for length in self.shape)
-        return typical_of_probes(scan, result, self.scale, slice_cells, has_neighbours=len(slices) > 1)
+        return typical_of_probes(scan, result, self.scale, slice_cells, has_neighbours=len(mosaics) > 1)
 
     def _probe_boxes(self, z: int, block: Box) -> list[list[Box]]:
         """Return the probes of a block, row by row."""

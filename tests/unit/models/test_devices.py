@@ -8,6 +8,7 @@ import torch
 
 from emdiffuse.models import cuda_builds, devices
 from emdiffuse.models.cuda_builds import GpuInfo
+from emdiffuse.models.gpus import claimed_devices
 from emdiffuse.runtime.errors import AccessError, ConfigError
 
 CPU, CUDA = torch.device("cpu"), torch.device("cuda")
@@ -17,6 +18,16 @@ CPU, CUDA = torch.device("cpu"), torch.device("cuda")
 def machine(monkeypatch):
     """Return the capabilities of a machine's GPUs, and the kernels of its PyTorch, to be changed."""
     machine = SimpleNamespace(gpus=[], kernels=["gfx90a", "sm_75", "sm_86", "compute_100a"], apple=False)
+    machine.busy, machine.opened = set(), set()
+
+    def open_gpu(number):
+        if number in machine.busy:
+            raise torch.AcceleratorError(
+                "CUDA error: CUDA-capable device(s) is/are busy or unavailable\nmore"
+            )
+        machine.opened.add(number)
+
+    monkeypatch.setattr(torch.cuda, "mem_get_info", open_gpu)
     monkeypatch.setattr(torch.cuda, "is_available", lambda: bool(machine.gpus))
     monkeypatch.setattr(torch.cuda, "device_count", lambda: len(machine.gpus))
     monkeypatch.setattr(torch.cuda, "get_arch_list", lambda: machine.kernels)
@@ -44,6 +55,11 @@ def test_machine_code_runs_on_its_generation_and_intermediate_code_on_all_later_
         ([(8, 6)], False, "cuda", "cuda"),
         ([(7, 0), (8, 6), (8, 6)], False, "auto", "cuda:1"),
         ([(7, 0), (8, 6)], False, "cuda:1", "cuda:1"),
+        ([(7, 0), (8, 6)], False, "gpu", "cuda:1"),
+        ([(8, 6), (8, 6)], False, "1", "cuda:1"),
+        ([(8, 6)], False, "cpu:0", "cpu"),
+        ([], True, "gpu", "mps"),
+        ([], True, "0", "mps"),
         ([], True, "auto", "mps"),
         ([], True, "mps", "mps"),
         ([], False, "auto", "cpu"),
@@ -57,7 +73,10 @@ def test_device_is_resolved_to_a_usable_one(machine, gpus, apple, asked, resolve
 @pytest.mark.parametrize(
     ("gpus", "asked", "message"),
     [
-        ([], "gpu", "there is no device 'gpu'"),
+        ([], "tpu", "there is no device 'tpu'"),
+        ([], "-1", "there is no device '-1'"),
+        ([], "gpu", "finds no CUDA GPU"),
+        ([(8, 6)], "1", "numbered from 0 to 0;"),
         ([], "cuda:x", "there is no device 'cuda:x'"),
         ([], "cuda", "finds no CUDA GPU"),
         ([], "mps", "finds no Apple GPU"),
@@ -77,6 +96,25 @@ def test_unusable_gpu_is_reported_once_or_stops_the_job(machine, caplog):
     assert caplog.text.count("cannot use the card 0") == 1
     with pytest.raises(AccessError, match="cannot use the card 0"):
         devices.require_usable_gpu()
+
+
+def test_busy_gpu_is_passed_over_and_only_the_chosen_one_is_opened(machine, caplog):
+    machine.gpus, machine.busy = [(8, 6)] * 3, {0}
+    assert devices.resolve_device("auto") == devices.resolve_device("gpu") == "cuda:1"
+    with claimed_devices("auto", 1) as claimed:
+        assert claimed == ["cuda:1"]
+    with claimed_devices("auto", 3):  # for other processes
+        assert machine.opened == {1} and not caplog.records
+    with pytest.raises(ConfigError, match=r"GPU 0 .*busy or unavailable.*nvidia-smi"):
+        devices.resolve_device("cuda")
+
+
+def test_machine_whose_gpus_are_all_busy_says_so(machine, caplog):
+    machine.gpus, machine.busy = [(8, 6)] * 2, {0, 1}
+    with claimed_devices("auto", 1) as (claimed,):
+        assert devices.resolve_device(claimed) == "cpu" and "busy" in caplog.text
+    with pytest.raises(ConfigError, match="busy"):
+        devices.resolve_device("gpu")
 
 
 def test_memory_of_a_gpu_includes_what_is_reserved_but_unused(monkeypatch):

@@ -14,6 +14,7 @@ def workstation(monkeypatch, tmp_path):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 2)
     monkeypatch.setattr(devices, "explain_unusable_gpu", lambda number: None)
+    monkeypatch.setattr(torch.cuda, "mem_get_info", lambda number: (0, 0))
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
 

@@ -184,6 +184,23 @@ def test_card_that_fills_up_gets_smaller_batches_without_a_garbage_collection(
 
 
 @pytest.mark.slow
+def test_smaller_tiles_fit_into_a_card_that_has_no_room_for_the_probes(specimen):
+    """The whole image is the probe here, whatever the size of the tiles."""
+    image = noisy(np.tile(specimen[0], (2, 2)), 15)
+    with simulated(A100) as usage:
+        expected = np.asarray(emdiffuse.restore(image, tile=128, device="cuda"), int)
+        usage.max_bytes = (usage.held_bytes + usage.peak_bytes) / 2  # the weights stay on the card
+        assert np.abs(np.asarray(emdiffuse.restore(image, tile=128, device="cuda")) - expected).max() <= 1
+
+
+@pytest.mark.parametrize("device", [torch.device("cuda"), torch.device("cuda", 0), 0, np.int64(0), "GPU"])
+def test_gpu_may_be_named_as_in_pytorch(specimen, device):
+    with simulated(A100, dry=True) as usage:
+        np.asarray(emdiffuse.restore(specimen[:7:6, :32, :32], "linear", factor=6, device=device))
+    assert usage.launches
+
+
+@pytest.mark.slow
 def test_full_gpu_during_assembly_gives_one_sentence(plan, monkeypatch):
     def full(*arguments):
         raise torch.OutOfMemoryError("CUDA out of memory. Tried to allocate 20.00 MiB")

@@ -50,7 +50,7 @@ def group(monkeypatch):
     """A machine with two GPUs; returns the list of what happens to its process group."""
     events = []
     monkeypatch.setattr(parallel, "resolve_device", lambda device: device)
-    monkeypatch.setattr(torch.cuda, "device_count", lambda: 2)
+    monkeypatch.setattr(parallel, "usable_gpus", lambda: [0, 1])
     monkeypatch.setattr(torch.cuda, "set_device", lambda device: events.append(str(device)))
     monkeypatch.setattr(dist, "init_process_group", lambda backend, timeout: events.append(backend))
     monkeypatch.setattr(dist, "destroy_process_group", lambda: events.append("left"))
