@@ -125,7 +125,7 @@ def time_job(job: Job, project: Path) -> Seconds:
         return {job[0]: cpu_seconds(lambda: run_job(job, project))}
 
     # A helper process would take over shards, and neither its time nor its launches would be counted.
-    alone = patch("emdiffuse.restoration.planning.footprint.MAX_PROCESSES_PER_GPU", 1, create=True)
+    alone = patch("emdiffuse.restoration.running.worker.MIN_SHARDS_PER_WORKER", sys.maxsize)
     with alone, instant_card() as usage, CardCalls(usage), timed() as elapsed:
         start = time.thread_time()
         run_job(job, project)

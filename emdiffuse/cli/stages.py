@@ -424,11 +424,8 @@ def restore(
     """
     from emdiffuse.models.devices import require_usable_gpu
     from emdiffuse.models.gpus import claimed_devices
-    from emdiffuse.restoration.planning.footprint import MAX_PROCESSES_PER_GPU
     from emdiffuse.restoration.planning.plan import read_plan
     from emdiffuse.restoration.running.worker import restore as run
-    from emdiffuse.runtime.machine import available_cores
-    from emdiffuse.runtime.threads import thread_count
 
     worker_number, worker_count = parse_worker_slot(worker)
     batch_size = parse_batch(batch)
@@ -444,7 +441,6 @@ def restore(
             compilation=compilation,
             precision=precision,
             done=done,
-            processes=min(thread_count(MAX_PROCESSES_PER_GPU), available_cores()),
         )
 
 

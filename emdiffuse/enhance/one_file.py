@@ -45,6 +45,7 @@ from emdiffuse.restoration.planning.planner import (
 )
 from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
+from emdiffuse.runtime.computing_pool import computing_pool
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import swap_in, write_json
 from emdiffuse.runtime.files.replacing import overwrite_option
@@ -209,7 +210,8 @@ def stored_result(
     with resumable_work_folder(output, "restoring", _has_results) as work:
         data.work = work
         with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
-            plan = _convert_and_plan(data, work, outputs)
+            with computing_pool(data.raw.shape):  # so that all measurements share one
+                plan = _convert_and_plan(data, work, outputs)
             _compute(plan, data.settings, model, computed)
             if comparison := compare_result(plan):
                 comparison.log(data.source.name, data.survey.stack)

@@ -403,8 +403,12 @@ def _isolated_lines(inked: Mask, text: Sequence[Glyph]) -> list[Box]:
 
 def _find_glyphs(inked: Mask, ink: Ink) -> Iterator[Glyph]:
     """Yield the connected components that have the size and the thin strokes of a glyph."""
-    for box, pixels in connected_components(inked, MIN_GLYPH_SIZE):
-        glyph = Glyph(box, pixels)
+    components = [Glyph(*component) for component in connected_components(inked, MIN_GLYPH_SIZE)]
+    in_lines = {id(glyph) for glyph in _glyphs_in_lines(components)}
+    for glyph in components:
+        box, pixels, _ = glyph
+        if max(pixels.shape) < LARGE_GLYPH_SIZE and id(glyph) not in in_lines:
+            continue  # it cannot be text, like most specks of clipped tissue
         if glyph.height > MAX_GLYPH_HEIGHT or (pixels.mean() < MIN_GLYPH_DENSITY and not glyph.is_bar):
             continue
         if shape_of(expand(box, 1, inked.shape)) != tuple(side + 2 for side in pixels.shape):

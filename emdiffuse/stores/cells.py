@@ -10,7 +10,8 @@ import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
-from typing import Any
+from itertools import compress
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -20,6 +21,7 @@ from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.imaging.measures import UNMEASURED, CellMeasures, Values, measure_cell
 from emdiffuse.imaging.noise import Spectra
 from emdiffuse.imaging.voxels import Voxels
+from emdiffuse.runtime.computing_pool import map_in_processes
 from emdiffuse.runtime.threads import MAX_THREADS, ThreadSafeCache, map_in_threads
 from emdiffuse.stores.array import SHARD_SHAPE
 
@@ -28,6 +30,27 @@ POLARITY_STRIDE = 7
 averaged over many cells anyway."""
 MIN_TISSUE_FRACTION = 0.1
 """Smallest fraction of tissue for which a cell counts as tissue."""
+
+
+class CellStack(NamedTuple):
+    """The pixels of the cell at a `place` (row, column) in some slices.
+
+    `wanted` lists the slices to measure, and says for each whether its polarity is measured too.
+    """
+
+    place: tuple[int, int]
+    images: dict[int, NDArray[Any]]
+    wanted: dict[int, bool]
+
+    def measure(self) -> dict[tuple[int, ...], Values]:
+        """Return the measures by their (z, row, column)."""
+        # Each thread needs a slice and its two neighbours.
+        spectra: ThreadSafeCache[Spectra] = ThreadSafeCache(MAX_THREADS + 3)
+
+        def measure(z: int) -> tuple[tuple[int, ...], Values]:
+            return (z, *self.place), _measure_with_neighbours(self.images, spectra, z, self.wanted[z])
+
+        return dict(map_in_threads(measure, self.wanted))
 
 
 class CellStatistics(ABC):
@@ -78,9 +101,22 @@ class CellStatistics(ABC):
         """Return the slices that are needed to measure a range of slices: one more on each side."""
         return range(max(zs.start - 1, 0), min(zs.stop + 1, self.shape[0]))
 
-    def _measure(self, box: Box, selected: NDArray[np.bool_] | None = None) -> Values:
-        """Read the pixels of a box of cells at once, and measure the selected cells, or all of them."""
+    def _measure(
+        self, box: Box, group_shape: Sequence[int], selected: NDArray[np.bool_] | None = None
+    ) -> Values:
+        """Measure the `selected` cells of a box, or all; the pixels of a group of cells are read at once."""
         values = nan_measures(box)
+        wanted = np.ones(shape_of(box), np.bool_) if selected is None else selected
+        groups = (intersect(cells, box) for _, cells in overlapping_cells(box, group_shape, self.shape))
+        stacks = (stack for group in groups for stack in self._stacks(group, wanted[relative_to(group, box)]))
+        corner = [side.start for side in box]
+        for measured in map_in_processes(CellStack.measure, stacks):
+            for index, measures in measured.items():
+                values[*np.subtract(index, corner)] = measures
+        return values
+
+    def _stacks(self, box: Box, selected: NDArray[np.bool_]) -> Iterator[CellStack]:
+        """Read the pixels of a box of cells, and yield them cell by cell."""
         zs = self._compared(box[0])
         area = self.grid.pixels(box[1:])
         pixels = self.voxels[(slice(zs.start, zs.stop), *area)]
@@ -88,26 +124,10 @@ class CellStatistics(ABC):
             index = (box[1].start + row, box[2].start + column)
             cell = relative_to(self.grid.box(*index), area)
             images = {z: image[cell] for z, image in zip(zs, pixels, strict=True) if z not in self.missing}
-            chosen = [
-                z
-                for n, z in enumerate(range(box[0].start, box[0].stop))
-                if z in images and (selected is None or selected[n, row, column])
-            ]
-            for z, measures in zip(chosen, self._measure_cell(images, chosen, index), strict=True):
-                values[z - box[0].start, row, column] = measures
-        return values
-
-    def _measure_cell(
-        self, images: dict[int, NDArray[Any]], slices: list[int], index: tuple[int, int]
-    ) -> Iterator[Values]:
-        """Yield the measures of the cell at an index (row, column) in some slices."""
-        # Each thread needs a slice and its two neighbours.
-        spectra: ThreadSafeCache[Spectra] = ThreadSafeCache(MAX_THREADS + 3)
-
-        def measure(z: int) -> Values:
-            return _measure_with_neighbours(images, spectra, z, self._measures_polarity(z, *index))
-
-        return map_in_threads(measure, slices)
+            chosen = compress(range(box[0].start, box[0].stop), selected[:, row, column])
+            yield CellStack(
+                index, images, {z: self._measures_polarity(z, *index) for z in chosen if z in images}
+            )
 
     def _measures_polarity(self, z: int, row: int, column: int) -> bool:
         """Return whether polarity is measured in a cell; slices with few cells use a shorter stride."""

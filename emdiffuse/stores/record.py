@@ -28,6 +28,7 @@ from emdiffuse.config.layout import STATISTICS_FOLDER
 from emdiffuse.core.boxes import Box, overlapping_cells, relative_to, shape_of
 from emdiffuse.imaging.measures import Values
 from emdiffuse.imaging.voxels import Voxels
+from emdiffuse.runtime.computing_pool import computing_pool
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.atomic import WriteCheck, atomic_file
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
@@ -83,7 +84,8 @@ class LazyCellStatistics(CellStatistics):
         cells = [cached.get(key) for key in keys]
         is_unmeasured = np.array([cell is None for cell in cells])
         if is_unmeasured.any():
-            measured = self._measure(box, is_unmeasured.reshape(shape_of(box))).reshape(len(keys), -1)
+            selected = is_unmeasured.reshape(shape_of(box))
+            measured = self._measure(box, LAZY_READ_SHAPE, selected).reshape(len(keys), -1)
             for n in np.flatnonzero(is_unmeasured):
                 cells[n] = cached[keys[n]] = measured[n].copy()
         return np.array(cells).reshape(*shape_of(box), -1)
@@ -113,11 +115,12 @@ class StoredCellStatistics(CellStatistics):
                 if not (self._array.path / name).exists():
                     values = _load_part(earlier / name) if earlier else None
                     if values is None:
-                        values = self._measure_part(parts[number])
+                        values = self._measure(parts[number], STORE_READ_SHAPE)
                     _save_part(self._array.path / name, values, journal.require_current)
                 yield None  # the journal expects one result per part
 
-        journal.map("record", write_parts, len(parts), label, "block", threads=threads)
+        with computing_pool(self._array.shape):
+            journal.map("record", write_parts, len(parts), label, "block", threads=threads)
 
     def complete(self, label: str) -> None:
         """Measure the parts that are not stored, and show the progress."""
@@ -144,13 +147,10 @@ class StoredCellStatistics(CellStatistics):
         file = self._array.path / self._part_path(part)
         values = _load_part(file)
         if values is None:
-            values = self._measure_part(part)
+            values = self._measure(part, STORE_READ_SHAPE)
             with suppress(OSError, EmdiffuseError):  # the store may be read-only
                 _save_part(file, values)
         return values
-
-    def _measure_part(self, part: Box) -> Values:
-        return self._read_in_groups(part, STORE_READ_SHAPE, self._measure)
 
     def _part_path(self, part: Box) -> Path:
         """Return the path of a part within the array."""

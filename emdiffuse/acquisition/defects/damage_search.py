@@ -10,7 +10,7 @@
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import chain, product
+from itertools import chain, islice, product
 from math import ceil, prod
 from typing import Any, NamedTuple
 
@@ -34,6 +34,7 @@ from emdiffuse.core.boxes import (
 from emdiffuse.imaging.morphology import Mask
 from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
+from emdiffuse.runtime.computing_pool import computing_pool, map_in_processes
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.threads import map_in_threads
 from emdiffuse.stores.findings import Action, Finding
@@ -46,6 +47,8 @@ TASK_DEPTH_RANGE = (8, 64)
 """Limits of the number of slices in one task of the search. Within them, it is the source's chunk depth."""
 MAX_TASK_BINS = 2**25
 """Maximum number of bins in a task, which takes fewer slices if they are very wide."""
+RUN_SLICES = 8
+"""Number of slices of one block that a process searches at a time."""
 MIN_HOLE_FRACTION = 0.25
 """Fraction of NaN from which a piece of damage is a hole. Its outline includes a margin."""
 Outline = NDArray[Any]
@@ -138,25 +141,48 @@ def search_thumbnails(
     * binning: the side of a thumbnail's pixel, in pixels of the stack.
     * core: the part of a block that damage must reach to count.
     """
-    # The slices beside a blank one are compared across it.
-    shown = {z: thumbnail for z, thumbnail in thumbnails if thumbnail.min() != thumbnail.max()}
+    return list(
+        chain.from_iterable(map_in_processes(SliceRun.search, _runs(thumbnails, ends, binning, core)))
+    )
 
-    def triples() -> Iterator[dict[int, SliceAppearance]]:
+
+class SliceRun(NamedTuple):
+    """Consecutive thumbnails by their slice number, and the other arguments of `search_thumbnails`."""
+
+    thumbnails: dict[int, Image]
+    ends: Collection[int]
+    binning: int
+    core: Box
+
+    def search(self) -> DamageOutlines:
+        """Return the damage in all but the outer two slices, and in those if they end the stack."""
+        return list(chain.from_iterable(map_in_threads(self._search_triple, self._triples())))
+
+    def _triples(self) -> Iterator[dict[int, SliceAppearance]]:
         recent: deque[tuple[int, SliceAppearance]] = deque(maxlen=3)
-        for numbered in zip(shown, map_in_threads(appearance_of, shown.values()), strict=True):
+        appearances = map_in_threads(appearance_of, self.thumbnails.values())
+        for numbered in zip(self.thumbnails, appearances, strict=True):
             recent.append(numbered)
             if len(recent) == 3:
                 yield dict(recent)
 
-    def search(triple: dict[int, SliceAppearance]) -> DamageOutlines:
+    def _search_triple(self, triple: dict[int, SliceAppearance]) -> DamageOutlines:
         damaged = []
         for index, z in enumerate(triple):
-            if index == 1 or z in ends:
-                for mask, is_certain in find_damage(list(triple.values()), binning, core, index):
+            if index == 1 or z in self.ends:
+                for mask, is_certain in find_damage(list(triple.values()), self.binning, self.core, index):
                     damaged += [(z, outline, is_certain) for outline in _outlines(mask)]
         return damaged
 
-    return list(chain.from_iterable(map_in_threads(search, triples())))
+
+def _runs(
+    thumbnails: Iterable[tuple[int, Image]], ends: Collection[int], binning: int, core: Box
+) -> list[SliceRun]:
+    """Divide a search into runs that overlap by two slices."""
+    # The slices beside a blank one are compared across it.
+    shown = [(z, thumbnail) for z, thumbnail in thumbnails if thumbnail.min() != thumbnail.max()]
+    starts = range(0, len(shown) - 2, RUN_SLICES)
+    return [SliceRun(dict(shown[start : start + RUN_SLICES + 2]), ends, binning, core) for start in starts]
 
 
 def _outlines(mask: Mask) -> Sequence[Outline]:
@@ -192,7 +218,8 @@ def search_blocks(source: Source, tissue: Box, zs: range, journal: Journal | Non
         results = list(search(range(len(tasks))))
     else:
         label = f"searching {source.name} for damage"
-        results = journal.map("pieces of damage", search, len(tasks), label, "block")
+        with computing_pool(source.shape):
+            results = journal.map("pieces of damage", search, len(tasks), label, "block")
     damage = []
     for (blocks, _), result in zip(tasks, results, strict=True):
         for bins, pieces in zip(blocks, result, strict=True):
@@ -232,7 +259,13 @@ def _search_group(
         padded = expand(block, OVERLAP_BINS, field.shape)
         thumbnails = [(z, images[z][relative_to(padded, bins)]) for z in numbers]
         inputs.append((thumbnails, end_slices(source, numbers), field.binning, relative_to(block, padded)))
-    return journal.cached_result(("damage", inputs), lambda: [search_thumbnails(*args) for args in inputs])
+
+    def search() -> list[DamageOutlines]:
+        runs = [_runs(*arguments) for arguments in inputs]
+        results = map_in_processes(SliceRun.search, chain.from_iterable(runs))
+        return [list(chain.from_iterable(islice(results, len(of_block)))) for of_block in runs]
+
+    return journal.cached_result(("damage", inputs), search)
 
 
 def _present_slices(source: Source) -> list[int]:

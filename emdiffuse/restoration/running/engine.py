@@ -49,10 +49,6 @@ class Engine:
         """The model, loaded on first use."""
         return self._load_model()
 
-    def copy(self) -> Engine:
-        """Return an engine that has not loaded its model, and can be sent to another process."""
-        return Engine(self._load_model, self._batch)
-
     def copies_that_fit(self, plan: Plan) -> int:
         """Return how many engines like this one fit into the memory of its NVIDIA GPU, and of the host."""
         from emdiffuse.models.devices import free_memory

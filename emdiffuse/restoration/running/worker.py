@@ -12,7 +12,7 @@ writes that helper's shards itself.
 """
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, nullcontext
 from functools import partial
 from itertools import chain, groupby
@@ -26,6 +26,7 @@ from emdiffuse.models.description import model_provenance
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.output.assembly import TileValues
+from emdiffuse.restoration.planning.footprint import MAX_PROCESSES_PER_GPU
 from emdiffuse.restoration.planning.plan import Plan, open_input
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.regions import ShardRegion
@@ -35,12 +36,15 @@ from emdiffuse.restoration.running.strips import StripStore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.permissions import remove_until_rewritten
 from emdiffuse.runtime.helpers import HelperProcess, ProgressCallback
+from emdiffuse.runtime.machine import available_cores
 from emdiffuse.runtime.progress import Progress, logger
-from emdiffuse.runtime.threads import background_writer, prefetch
+from emdiffuse.runtime.threads import background_writer, prefetch, thread_count
 from emdiffuse.stores.volume import Volume
 
 MIN_SHARDS_PER_WORKER = 2
 """With fewer busy shards than this for each worker, the workers divide the tiles."""
+MIN_PIXELS_PER_PROCESS = 2**26
+"""Pixels that a process must pass through the networks to make up for the seconds of its start."""
 
 
 def restore(
@@ -54,7 +58,6 @@ def restore(
     precision: str = "auto",
     reuse: Mapping[Tile, TileValues] | None = None,
     done: Path | None = None,
-    processes: int = 1,
 ) -> None:
     """Restore the unfinished shards of one worker of a plan.
 
@@ -64,7 +67,6 @@ def restore(
     * compilation: a mode of `torch.compile`.
     * reuse: tiles of the same restoration that were computed on demand.
     * done: the marker file to write at the end.
-    * processes: maximum number of processes per NVIDIA GPU.
     """
     volume = open_input(plan)
     for folder, provenance in (
@@ -76,7 +78,13 @@ def restore(
     if not plan.has_successor:  # new voxels may differ under the same hash
         remove_until_rewritten(layout.comparison(plan.result))
     engine = Engine(partial(_load_model, model or plan.model, device, precision, compilation), batch)
-    _Worker(plan, volume, engine, worker, workers, processes).run(reuse or {})
+
+    def helper_engine() -> Engine:
+        """Return an engine that can be sent to another process, and computes the same voxels there."""
+        own = engine.model
+        return Engine(partial(_load_model, plan.model, str(own.device), own.precision, compilation), batch)
+
+    _Worker(plan, volume, engine, worker, workers, helper_engine).run(reuse or {})
     plan.mark_done(done)
 
 
@@ -121,14 +129,20 @@ class _Worker:
     """The worker with a `number` (counted from 1) among `count` workers; `volume` is the plan's input."""
 
     def __init__(
-        self, plan: Plan, volume: Volume, engine: Engine, number: int, count: int, processes: int
+        self,
+        plan: Plan,
+        volume: Volume,
+        engine: Engine,
+        number: int,
+        count: int,
+        helper_engine: Callable[[], Engine],
     ) -> None:
         self.plan = plan
         self.volume = volume
         self.engine = engine
         self.number = number
         self.count = count
-        self.processes = processes
+        self.helper_engine = helper_engine
         self.shards = OutputShards(plan)
         self.strips = StripStore(plan, volume)
         self.label = "restoring" if count == 1 else f"restoring, worker {number} of {count}"
@@ -173,7 +187,7 @@ class _Worker:
             helpers = []
             for portion in others:
                 helper = HelperProcess(
-                    partial(_write_regions, self.plan, self.engine.copy(), portion), tracker.advance
+                    partial(_write_regions, self.plan, self.helper_engine(), portion), tracker.advance
                 )
                 helpers.append(running.enter_context(closing(helper)))
             write(own)
@@ -185,8 +199,13 @@ class _Worker:
 
     def _divide_among_processes(self, progress_units: dict[Index, float]) -> list[dict[Index, float]]:
         """Divide shards, with their units of progress, into a run for each process."""
-        busy = sum(bool(self.shards.work[index]) for index in progress_units)
-        count = min(self.processes, busy // MIN_SHARDS_PER_WORKER)
+        work = [self.shards.work[index] for index in progress_units if self.shards.work[index]]
+        evaluated_pixels = sum(work) / self.plan.factor * (self.plan.sampler.steps or 1)
+        count = min(
+            thread_count(min(available_cores(), MAX_PROCESSES_PER_GPU)),
+            len(work) // MIN_SHARDS_PER_WORKER,
+            int(evaluated_pixels // MIN_PIXELS_PER_PROCESS),
+        )
         if count > 1:
             count = min(count, self.engine.copies_that_fit(self.plan))
         if count <= 1:

@@ -2,7 +2,8 @@
 
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from unittest import mock
 
 import exhaustive
 import numpy as np
@@ -15,7 +16,6 @@ from sharing_a_card import load_exclusively, load_in_any_process
 from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running import engine, worker
@@ -42,20 +42,28 @@ if __name__ == "__main__":
 """
 
 
+@contextmanager
+def sharing_among(processes, load_in_helper=load_in_any_process):
+    """Let even a tiny restoration use several processes."""
+    changes = {
+        "MIN_PIXELS_PER_PROCESS": 1,
+        "thread_count": lambda limit: processes,
+        "_load_model": load_in_helper,
+    }
+    with mock.patch.multiple(worker, **changes):
+        yield
+
+
 def restore_on(card, folder, processes, load_in_helper=load_in_any_process):
     """Restore four shards; return the voxels, the reported shares and this process's launches."""
-
-    class Model(RestorationModel):
-        def __reduce__(self):
-            return load_in_helper, (self.directory,)
-
     values = np.random.default_rng(0).integers(40, 200, (17, 48, 48), np.uint8)
     volume = write_volume(folder / "a.ome.zarr", values, (150, 10, 10))
     mean = settings(steps=1, samples=1, texture=None)
     make_plan(volume, model_folder("linear"), mean, folder / "plan.json")
     plan, shares = read_plan(folder / "plan.json"), []
-    with simulated(card) as usage, observe_progress(lambda label, share, seconds: shares.append(share)):
-        worker.restore(plan, 1, 1, model=Model.load(plan.model, "cuda"), processes=processes)
+    observing = observe_progress(lambda label, share, seconds: shares.append(share))
+    with simulated(card) as usage, observing, sharing_among(processes, load_in_helper):
+        worker.restore(plan, 1, 1, "cuda")
     return volumes(plan)[0], shares, usage.launches
 
 
@@ -101,8 +109,12 @@ def test_job_writes_the_shards_that_a_helper_has_left(tmp_path, monkeypatch, fin
     monkeypatch.setattr(worker, "HelperProcess", DyingHelper)
     monkeypatch.setattr(engine, "available_memory", lambda: 10**11)
     shares = []
-    with simulated(A100), observe_progress(lambda label, share, seconds: shares.append(share)):
-        worker.restore(plan, 1, 1, "cuda", processes=2)
+    with (
+        simulated(A100),
+        observe_progress(lambda label, share, seconds: shares.append(share)),
+        sharing_among(2),
+    ):
+        worker.restore(plan, 1, 1, "cuda")
     assert len(lost) == 2 - finished_shards and {file: file.read_bytes() for file in lost} == lost
     assert all(file.exists() for file in shard_files(plan))
     assert shares[-1] == pytest.approx(1) and shares.count(1) <= 2
