@@ -17,18 +17,20 @@ from pathlib import Path
 from emdiffuse.config import Config, layout
 from emdiffuse.config.sources import parse_source
 from emdiffuse.models.backups import backup_folder, discard_training
+from emdiffuse.project.completion import complete_config
 from emdiffuse.project.faults import known_fault
+from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.jobs.orders import keep_foreign_outputs
 from emdiffuse.project.rules import PARENT_RULES
 from emdiffuse.project.running.data.remaking import StoreDependencies
-from emdiffuse.project.running.status.jobs import ScheduledJob, plan_path
+from emdiffuse.project.running.status.jobs import ScheduledJob, plan_path, with_dependents
 from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.permissions import remember_permissions
 from emdiffuse.runtime.files.replacing import require_replaceable
-from emdiffuse.stores.provenance import discard_provenance, file_or_backup, metadata_file, read_provenance
+from emdiffuse.stores.provenance import discard_provenance, file_or_backup
 
 ALWAYS_RECOMPUTED = ("import_weights", "decide", "plan", "export_result", "report")
 """Rules that never reuse earlier work, so that there is nothing to discard."""
@@ -36,15 +38,6 @@ MADE_FROM_STORES = ("keep_every", "degrade", "register", "patches", "train")
 """Rules whose first output lies in a store or a model that is made from other stores."""
 QUALITY_SUFFIX = ".quality.json"
 """Ending of the record of an alignment, which also holds its quality metrics."""
-RESTORATION_RECORDS = (layout.plan, layout.calibration, layout.baselines, layout.evaluation, layout.check)
-"""Functions that give the paths of the records that belong to a restoration."""
-RECORD_PATTERNS = (
-    *(str(path(layout.RESULTS, "*")) for path in (layout.acquired_store, layout.patches)),
-    *(f"{layout.RESULTS}/registered/{name}" for name in ("*.zarr", "*/*.zarr", "*.quality.json")),
-    *(str(path(layout.RESULTS, "*", "*")) for path in RESTORATION_RECORDS),
-    str(layout.model(Path(), "*") / "model.json"),
-)
-"""Glob patterns of the stores and files that record their provenance."""
 
 
 def discard_forced(jobs: list[ScheduledJob], config: Config, folder: Path) -> list[str]:
@@ -53,15 +46,11 @@ def discard_forced(jobs: list[ScheduledJob], config: Config, folder: Path) -> li
     `folder` is the folder of the run. Returns a notice for each alignment that had to be kept.
     """
     results = folder / layout.RESULTS
-    hashes = set[str]()  # of results whose voxels may change although their hash does not
     records: list[Path] = []
-
-    # Discard the saved work of the forced jobs themselves, and collect their records.
-    for job in jobs:
-        with suppress(EmdiffuseError):  # the result of the job does not exist yet
-            hashes.update(_hashes_hiding_changes(job, config, results))
+    for job in (*jobs, *_jobs_that_would_not_notice(jobs, config, folder)):
         if job.rule in ("restore", "stitch", "pyramid"):
-            _discard_restoration(plan_path(job.name, results), job.rule)
+            with suppress(EmdiffuseError):  # there is no plan yet
+                discard_chunks(read_plan(file_or_backup(plan_path(job.name, results))), job.rule)
         elif job.rule == "train":
             discard_training(layout.model(folder, job.name))
         elif job.rule == "import_weights":
@@ -70,15 +59,6 @@ def discard_forced(jobs: list[ScheduledJob], config: Config, folder: Path) -> li
             for work in job.work_folders(folder):
                 shutil.rmtree(work, ignore_errors=True)
             records += [Path(output) for output in job.outputs if output.endswith(".json")]
-
-    # Discard or collect everything that was made from the results with these hashes.
-    for record in list(_records_made_from(hashes, folder)):
-        if record.match(str(layout.plan(layout.RESULTS, "*", "*"))):
-            _discard_restoration(record)
-        elif record.parent.match(str(layout.model(Path(), "*"))):
-            discard_training(record.parent)
-        else:
-            records.append(record)
 
     # Discard the records, except for those of alignments on which a user has drawn labels.
     notices = []
@@ -145,40 +125,30 @@ def _first_addition(dataset: str, config: Config, results: Path) -> Path | None:
     return next((addition for store in stores for addition in Manifest(store).additions), None)
 
 
-def _hashes_hiding_changes(job: ScheduledJob, config: Config, results: Path) -> Iterator[str]:
-    """Yield the hash of a job's result if running the job again may give other voxels under the same hash.
-
-    This is so for a restoration, and for the conversion of data at a URL. Other jobs yield nothing.
-    """
-    if job.rule == "restore" or _replans_faulty_result(job, results):
-        yield read_plan(plan_path(job.name, results)).hash
-    elif job.rule in ("acquire", "convert") and parse_source(config.datasets[job.name].source or "").remote:
-        file = metadata_file(layout.acquired_store(results, job.name))
-        if file.exists():
-            yield read_provenance(file).hash
-        else:
-            # The converted store was deleted, but the alignment records it as its first input.
-            alignment = read_provenance(file_or_backup(layout.alignment_quality(results, job.name)))
-            converted = alignment.inputs[0]
-            yield converted.hash
-
-
-def _records_made_from(hashes: set[str], folder: Path) -> Iterator[Path]:
-    """Yield the records of all results that have one of the `hashes`, or were made from such a result.
-
-    A record includes the provenance of all its direct and indirect inputs, so a search of its text suffices.
-    """
-    if not hashes:
+def _jobs_that_would_not_notice(
+    forced: list[ScheduledJob], config: Config, folder: Path
+) -> Iterator[ScheduledJob]:
+    """Yield the jobs that rest on a forced restoration or download, whose hash stays the same."""
+    changed = set()  # the IDs of jobs
+    for job in forced:
+        if job.rule == "restore" or _replans_faulty_result(job, folder / layout.RESULTS):
+            changed.add(f"pyramid/{job.name}")
+        elif (
+            job.rule in ("acquire", "convert") and parse_source(config.datasets[job.name].source or "").remote
+        ):
+            changed.add(f"acquire/{job.name}")
+    if not changed:
         return
-    for path in (path for pattern in RECORD_PATTERNS for path in folder.glob(pattern)):
-        record = path / "zarr.json" if path.is_dir() else path
-        with suppress(OSError):
-            text = file_or_backup(record).read_text(encoding="utf-8")
-            if any(known in text for known in hashes):
-                yield record
-
-
-def _discard_restoration(plan: Path, stage: str = "restore") -> None:
-    """Delete the voxels that a `stage` and the later stages have written for the restoration of a `plan`."""
-    with suppress(EmdiffuseError):  # there is no plan yet
-        discard_chunks(read_plan(file_or_backup(plan)), stage)
+    listed = list_jobs(complete_config(config, folder=folder), folder)
+    for name in with_dependents(changed, {name: job.needs for name, job in listed.items()}):
+        job = listed[name]
+        rule = "restore" if job.rule == "pyramid" else job.rule
+        yield ScheduledJob(rule, dict(job.wildcards), [str(file) for file in job.results], log="")
+        if job.rule == "register":  # results that the configuration has dropped may be listed again
+            dataset = job.wildcards["dataset"]
+            for plan in layout.plan(listed.results, dataset, "any").parents[1].glob("*/plan.json"):
+                names = {"dataset": dataset, "model": plan.parent.name}
+                yield ScheduledJob("restore", names, [], log="")
+                yield ScheduledJob(
+                    "check", names, [str(layout.check(listed.results, *names.values()))], log=""
+                )

@@ -5,12 +5,15 @@ or marking it as unfinished, is safe only if a later run can recompute it. An *o
 run could, such as lost raw files; it is a clause for a message.
 """
 
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
 
 from emdiffuse.config import Config, layout
 from emdiffuse.config.sources import parse_source
+from emdiffuse.project.completion import complete_config
+from emdiffuse.project.jobs.job import Job
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.folder import enter_run_folder
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, LostPartsError, StoreError
@@ -26,7 +29,7 @@ NO_TRANSFORMS_REASON = "the transforms of its alignment are not saved anywhere e
 
 
 class StoreDependencies:
-    """The stores of the run in a `folder`, and what each is made from.
+    """The stores of the run in a `folder`, whose jobs say what each is made from.
 
     * must_be_identical: whether the stores must come out as they are. Otherwise changed raw files
       and a new alignment are acceptable.
@@ -36,41 +39,13 @@ class StoreDependencies:
     def __init__(
         self, config: Config, folder: Path, must_be_identical: bool = True, decode: bool = True
     ) -> None:
+        from emdiffuse.project.jobs.listing import list_jobs  # whose jobs ask this class
+
         self._must_be_identical = must_be_identical
         self._is_whole = cache(partial(_is_whole, decode=decode))
-        results = folder / layout.RESULTS
         self._raw = cache(lambda name: RawInput.of(config, folder, name))
-        # What each store is made from, by its path. A store appears only in the mappings that apply to it.
-        # A converted store is made from a raw dataset, and every other one from earlier stores.
-        self._raw_dataset_names: dict[Path, str] = {}
-        self._input_stores: dict[Path, list[Path]] = {}
-        # A registered store may also need the user's transforms, and patches the user's masks.
-        self._user_files: dict[Path, list[str | None]] = {}
-        # The transforms that aligned a registered store are found through its JSON file of alignment quality.
-        self._quality_files: dict[Path, Path] = {}
-        for name, dataset in config.datasets.items():
-            acquired = layout.acquired_store(results, name)
-            if dataset.derived:
-                self._input_stores[acquired] = [layout.acquired_store(results, config.origin(name))]
-            else:
-                self._raw_dataset_names[acquired] = name
-            registered = layout.registered_store(results, name)
-            self._quality_files[registered] = layout.alignment_quality(results, name)
-            self._user_files[registered] = [config.alignment(name).transforms]
-            for store in (name, f"{name}/input", f"{name}/truth"):
-                self._input_stores[layout.registered_store(results, store)] = [acquired]
-        for name, model in config.models.items():
-            volumes = [layout.registered_store(results, dataset) for dataset in model.datasets]
-            self._input_stores[layout.patches(results, name)] = volumes
-            self._user_files[layout.patches(results, name)] = [
-                config.tissue_mask(dataset_name) for dataset_name in model.datasets
-            ]
-            self._input_stores[layout.model(folder, name)] = (
-                [layout.patches(results, name)] if volumes else []
-            )
-        for item in config.restorations:
-            source = layout.registered_store(results, config.input_store(item))
-            self._input_stores[layout.restored_store(results, item.dataset, item.label)] = [source]
+        self._jobs = list_jobs(complete_config(config, folder=folder), folder)
+        self._makers = {file.parent: job for job in self._jobs.values() for file in _stores_of(job)}
         self._obstacles: dict[Path, str | None] = {}
 
     def future_replacement(self, store: Path) -> Replacement:
@@ -89,40 +64,55 @@ class StoreDependencies:
         All stores without an obstacle can be deleted together: each can be recomputed from the raw data, or
         from complete stores that have an obstacle and are therefore kept.
         """
-        if store not in self._obstacles:
-            self._obstacles[store] = self._missing_input(store) or self._unsaved_alignment(store)
-        return self._obstacles[store]
+        if store not in self._obstacles and (job := self._makers.get(store)):
+            self._obstacles[store] = self._missing_input(job) or self._unsaved_alignment(store, job)
+        return self._obstacles.get(store)
 
-    def _missing_input(self, store: Path) -> str | None:
-        """Return an obstacle if an input of a store is lost, and cannot itself be made again."""
-        if store in self._raw_dataset_names:
-            raw = self._raw(self._raw_dataset_names[store])
+    def _missing_input(self, job: Job) -> str | None:
+        """Return an obstacle if an input of a job is lost, and cannot itself be made again."""
+        project = self._jobs.project
+        files = []
+        if job.rule == "acquire":
+            raw = self._raw(job.wildcards["dataset"])
             return raw.loss or (raw.difference() if self._must_be_identical else None)
-        for file in self._user_files.get(store, ()):
+        if job.rule == "register":
+            files = [project.alignment(job.wildcards["dataset"]).transforms]
+        if job.rule == "patches":
+            files = [project.tissue_mask(name) for name in project.models[job.wildcards["model"]].datasets]
+        for file in files:
             if file and not parse_source(file).exists:
                 return f"{file} is gone"
-        for earlier in self._input_stores.get(store, ()):
+        # The inputs of a restoration are those that its plan has read. A model is never deleted.
+        inputs = (self._jobs[name] for name in (job.reads if job.rule == "pyramid" else job.needs))
+        for earlier in (
+            file.parent for other in inputs if other.rule != "train" for file in _stores_of(other)
+        ):
             if self.obstacle(earlier) and not self._is_whole(earlier):
                 return self.obstacle(earlier)
         return None
 
-    def _unsaved_alignment(self, store: Path) -> str | None:
+    def _unsaved_alignment(self, store: Path, job: Job) -> str | None:
         """Return an obstacle if a store was aligned with transforms that are saved nowhere else."""
-        if not self._must_be_identical:
-            return None
         try:
-            metadata = read_raw_metadata(metadata_file(store))
+            metadata = read_raw_metadata(metadata_file(store)) if self._must_be_identical else {}
         except StoreError:
             return None
-        if store in self._raw_dataset_names:
+        if job.rule == "acquire":
             # `placement.steps` lists the operations that moved the voxels. The entry `alignment` of a step
             # holds its transforms, if the slices were aligned during the conversion.
             steps = (metadata.get("placement") or {}).get("steps", ())
             return NO_TRANSFORMS_REASON if any(step.get("alignment") for step in steps) else None
-        # A registered store has the entry `slices_moved` if the registration moved its slices.
-        if store in self._quality_files and metadata.get("slices_moved"):
-            return None if _has_transforms(store, self._quality_files[store]) else NO_TRANSFORMS_REASON
+        if job.rule == "register" and metadata.get("slices_moved"):
+            quality = layout.alignment_quality(self._jobs.results, job.wildcards["dataset"])
+            return None if _has_transforms(store, quality) else NO_TRANSFORMS_REASON
         return None
+
+
+def _stores_of(job: Job) -> Sequence[Path]:
+    """Return a file in each store or trained model that a job makes."""
+    if job.rule in ("pyramid", "train"):
+        return [job.record]
+    return () if job.rule == "import_weights" else job.stores
 
 
 def obstacle_to_repair(store: Path) -> str | None:

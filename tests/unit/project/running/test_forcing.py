@@ -91,15 +91,6 @@ def test_forced_restoration_discards_all_that_was_made_from_its_voxels():
     assert output("pyramid thin/m").exists() and not Manifest(output("pyramid thin/m").parent).missing()
 
 
-@pytest.mark.parametrize("name", ["best/m.json", "thin/plan.json"])
-def test_names_of_datasets_and_results_do_not_change_how_a_record_is_discarded(name):
-    record = RESULTS / "evaluation" / name
-    record.parent.mkdir(exist_ok=True)
-    output("evaluate thin/m").rename(record)
-    discarded("restore thin/m")
-    assert not record.exists()
-
-
 def test_work_that_has_not_begun_can_be_forced():
     shutil.rmtree(output("plan a/n").parent)
     assert discarded("restore a/n") == restoration("a/n")
