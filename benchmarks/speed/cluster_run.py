@@ -83,7 +83,7 @@ def create_project(folder: Path, linear: bool) -> Path:
     file = folder / "run" / "config.yaml"
     for path, old, new in (
         (file, "# sampler: {uncertainty", "sampler: {uncertainty"),
-        (profile, "gpu: 1", "gpu: 0"),  # those of the test cluster are only names
+        (profile, "# gpu: 0", "gpu: 0"),  # those of the test cluster are only names
     ):
         path.write_text(path.read_text(encoding="utf-8").replace(old, new), encoding="utf-8")
     if linear:

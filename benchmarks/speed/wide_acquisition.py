@@ -87,7 +87,7 @@ def create_project(folder: Path, model: str, profile: str) -> None:
     config = {"datasets": {"sections": dataset}, "restorations": [restoration]}
     (folder / "config.yaml").write_text(yaml.safe_dump(config), encoding="utf-8")
     for file in folder.glob("profiles/slurm/*.yaml"):  # the GPUs of the test cluster are only names
-        file.write_text(file.read_text(encoding="utf-8").replace("gpu: 1", "gpu: 0"), encoding="utf-8")
+        file.write_text(file.read_text(encoding="utf-8").replace("# gpu: 0", "gpu: 0"), encoding="utf-8")
 
 
 def run_workflow(folder: Path, profile: str) -> Monitor:

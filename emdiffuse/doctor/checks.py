@@ -6,12 +6,10 @@ A check changes nothing; files written to measure the speed of a disk are remove
 import ctypes
 import os
 import platform
-import re
 import shutil
 import sys
 import tempfile
 import time
-from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,11 +17,9 @@ from pathlib import Path
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import EXTRAS, install_advice, is_installed, require_torchvision
-from emdiffuse.runtime.slurm.choice import complete_request
-from emdiffuse.runtime.slurm.obstacles import find_obstacle, join_with_or
+from emdiffuse.runtime.slurm.choice import Chooser
 from emdiffuse.runtime.slurm.requests import JobRequest
-from emdiffuse.runtime.slurm.site import GPU_RESOURCE, PartitionAccess, Site, query_site
-from emdiffuse.runtime.slurm.trials import TrialSubmitter
+from emdiffuse.runtime.slurm.site import Partition, query_site
 from emdiffuse.runtime.system import NO_WORKFLOW_MESSAGE, WINDOWS
 from emdiffuse.runtime.wording import plural
 from emdiffuse.version import __version__
@@ -38,8 +34,6 @@ MIN_BYTES_PER_SECOND = 50e6
 """Write rate below which a disk slows workers down."""
 MIN_FILES_PER_SECOND = 200
 """Rate of creating small files below which a disk slows workers down."""
-MAX_POLL_SECONDS = 240
-"""Snakemake's longest polling interval plus a margin, in seconds."""
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "firefox", "safari", "microsoft-edge")
 EXTRA_PURPOSES = {
     "workflow": "the whole pipeline, with training",
@@ -250,75 +244,41 @@ def _check_slurm() -> Iterator[Check]:
         advice = "sinfo does not respond; ask your administrator, or see `systemctl status slurmctld`"
         yield Check("SLURM", "installed, but it lists no partition", advice)
         return
-    yield _check_default_partitions(site)
-    yield from _check_partitions(site)
-    cancelling = [name for name, partition in site.partitions.items() if partition.cancels_preempted]
-    if cancelling:
-        finding = f"{', '.join(cancelling)}: preempted jobs are cancelled"
-        yield Check("preemption", finding, "use it only for training: other jobs are not submitted again")
-    yield _check_accounting(site)
+    chooser = Chooser(site)
+    for gpus in range(1 + site.has_gpus):
+        yield _check_default_partition(chooser, JobRequest(gpus=gpus))
+    for partition in site.partitions.values():
+        if not partition.is_special:
+            yield _check_partition(chooser, partition)
 
 
-def _check_default_partitions(site: Site) -> Check:
-    """Say where jobs go if the profile names no partition."""
-    trials = TrialSubmitter()
-    without_gpu = complete_request(site, JobRequest(), trials)
-    if obstacle := find_obstacle(site, without_gpu):
-        advice = (
-            f"set the {obstacle.key} to {obstacle.values}" if obstacle.values else "ask your administrator"
+def _check_default_partition(chooser: Chooser, request: JobRequest) -> Check:
+    """Say where a job goes if the profile names no partition."""
+    choice = chooser.complete(request)
+    if not choice.partition:
+        return Check(
+            "SLURM", f"no partition is open to your jobs {'with' if request.gpus else 'without'} a GPU"
         )
-        return Check("SLURM", obstacle.reason, advice)
-    site_choice = "a partition that the site chooses"
-    finding = f"by default, jobs run in {without_gpu.named_partition or site_choice}"
-    with_gpu = complete_request(site, JobRequest(gpus=1), trials)
-    if with_gpu.partition:
-        finding += f", and those with a GPU in {with_gpu.named_partition or site_choice}"
-    return Check("SLURM", finding)
+    verdict = chooser.trials.verdict(choice)
+    if chooser.refuses(choice, verdict):
+        return Check("SLURM", f"it refuses a trial job ({verdict.words})", "ask your administrator")
+    return Check("SLURM", f"by default, jobs {chooser.describe(choice, '`slurm_partition`')}")
 
 
-def _check_partitions(site: Site) -> Iterator[Check]:
-    """Say what each partition allows; an *access* is an account and QOS with which the user may use it."""
-    for name, partition in site.partitions.items():
-        by_limits: dict[str, list[PartitionAccess]] = defaultdict(list)
-        for access in site.accesses(name):
-            by_limits[_describe_limits(access)].append(access)
-        if not (by_limits or partition.is_special):
-            yield Check("partition", f"{name}: not open to you")
-        for limits, accesses in by_limits.items():
-            yield Check("partition", f"{name}: {limits}{_describe_accounts(accesses)}")
-
-
-def _describe_accounts(accesses: list[PartitionAccess]) -> str:
-    """Return the accounts and QOS of some accesses in parentheses, or "" if they are unknown."""
-    parts = []
-    if accounts := sorted({access.account for access in accesses} - {""}):
-        parts.append(f"account {join_with_or(accounts)}")
-    if qos_names := sorted({access.qos for access in accesses} - {""}):
-        parts.append(f"QOS {join_with_or(qos_names)}")
-    return f" ({'; '.join(parts)})" if parts else ""
-
-
-def _describe_limits(access: PartitionAccess) -> str:
-    parts = ["no time limit" if access.minutes is None else f"up to {round(access.minutes / 60, 1):g} h"]
-    if gpus := access.max_per_node(GPU_RESOURCE):
-        parts.append(f"{plural(gpus, 'GPU')} per node")
-    if queued := access.total("queued"):
-        parts.append(f"{plural(queued, 'job')} in the queue")
-    return ", ".join(parts)
-
-
-def _check_accounting(site: Site) -> Check:
-    """Check that Snakemake can still see a finished job when it next polls SLURM."""
-    # MinJobAge is the number of seconds for which squeue lists a finished job; 0 means forever.
-    min_job_age = re.match(r"\d+", site.settings.get("MinJobAge", ""))
-    forgets_soon = min_job_age is not None and 0 < int(min_job_age[0]) < MAX_POLL_SECONDS
-    if site.has_accounting:
-        finding = "yes: sacct lists finished jobs"
-        advice = "set `slurm-status-command: sacct` in the profile: squeue forgets finished jobs too soon"
-    else:
-        finding = "none: jobs are tracked with squeue, as set in the profile"
-        advice = "raise MinJobAge in slurm.conf to 300: squeue must still list finished jobs"
-    return Check("accounting", finding, advice if forgets_soon else "")
+def _check_partition(chooser: Chooser, partition: Partition) -> Check:
+    """Say with which account and QOS the user may use a partition, and for how long."""
+    request = chooser.complete(JobRequest(partition.name, gpus=int(partition.has_gpus)))
+    verdict = chooser.trials.verdict(request)
+    if chooser.refuses(request, verdict) or not chooser.site.admits(request):
+        return Check("partition", f"{partition.name}: {verdict.words or 'not open to you'}")
+    minutes = chooser.time_limit(request)
+    parts = [f"up to {round(minutes / 60, 1):g} h" if minutes else "no time limit"]
+    if partition.has_gpus:
+        parts.append(f"{plural(max(sum(node.gpus.values()) for node in partition.nodes), 'GPU')} per node")
+    parts += [f"{kind} {name}" for kind, name in (("account", request.account), ("QOS", request.qos)) if name]
+    is_cancelled = "CANCEL" in partition.names("PreemptMode") and partition.record.get("GraceTime") == "0"
+    advice = "preempted jobs are cancelled, so use it only for training" if is_cancelled else ""
+    return Check("partition", f"{partition.name}: {', '.join(parts)}", advice)
 
 
 def _check_browser() -> Check:

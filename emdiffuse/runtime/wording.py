@@ -22,6 +22,11 @@ def abbreviated_list(names: Sequence[object], most: int = 20) -> str:
     return ", ".join(map(str, names[:most])) + more
 
 
+def join_with_or(names: Iterable[str]) -> str:
+    """Return alternatives, such as "a, b or c"."""
+    return " or ".join(", ".join(names).rsplit(", ", 1))
+
+
 def join_with_and(words: Sequence[str]) -> str:
     """Return words as "a, b and c"."""
     *others, last = words

@@ -47,7 +47,9 @@ def sbatch_options(text: str) -> dict[str, str | bool]:
 
 def nodes_down(nodes: str) -> list[str]:
     """Return the nodes of a job that SLURM has lost."""
-    listed = commands.output("sinfo", "--noheader", "--Node", f"--nodes={nodes}", "--format=%N %T") or ""
+    listed = (
+        commands.output("sinfo", "--all", "--noheader", "--Node", f"--nodes={nodes}", "--format=%N %T") or ""
+    )
     states = dict(line.split()[:2] for line in listed.splitlines())
     # an asterisk marks a node that does not respond; it is "down" only after its jobs are cleared
     return sorted(node for node, state in states.items() if state.startswith("down") or state[-1] == "*")

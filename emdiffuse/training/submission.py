@@ -232,6 +232,7 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
             # srun inherits neither the cores nor the log mode from sbatch
             srun_args=[
                 *([f"--cpus-per-task={cpus}"] if cpus else []),
+                *(["--gpu-bind=none"] if "--gpus-per-task" in resources.extra else []),  # all see all cards
                 "--open-mode=append",
                 "--export=ALL",
                 "--kill-on-bad-exit=1",

@@ -17,7 +17,7 @@ retries: 1
 latency-wait: 60
 
 # Largest number of workers per restoration; a small one gets fewer. Their number changes no voxel.
-# With 0, it is as many as `jobs` and your site let run at a time, and at most eight on GPUs.
+# With 0, it is as many as `jobs` allows and the partition holds, and at most eight on GPUs.
 set-scatter:
   - restore=0
   # - stitch=8  # by default, as many as its work calls for, up to 100
@@ -31,6 +31,7 @@ default-resources:
   # slurm_partition: cpu  # EDIT: your partition without GPUs
   # slurm_account: lab  # EDIT: the account to charge, if not your default one
   # qos: long  # EDIT: the quality of service, if not your default one
+  # gpu: 0  # to use no GPU at all
   # gpu_model: a100  # EDIT: the type of GPU for training and restoring, if it matters
   nodes: 1
   mem_mb: 2000

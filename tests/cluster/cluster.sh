@@ -8,6 +8,7 @@
 #   gpu      its QOS allows four hours
 #   idle     its jobs give way to all others
 #   owner    only for another account
+#   lab      is hidden from all but root
 #   few      a user may have one job in the queue
 #   brief    a job may use one minute of one core; longer ones are accepted, and never start
 # Three more clusters have one node each and no accounting; SLURM_CONF=$STATE/NAME/slurm.conf selects them:
@@ -126,7 +127,7 @@ ReturnToService=2
 MessageTimeout=10
 KillWait=5
 OverTimeLimit=0
-# Snakemake learns from squeue alone how a job ended: finished jobs have to stay in it for a while.
+# The tests learn from squeue how a job ended, so finished jobs stay in it for a while.
 MinJobAge=600
 SchedulerType=sched/backfill
 # A job starts when it is submitted, not seconds later.
@@ -142,6 +143,7 @@ NodeName=n[1-$count] NodeHostname=localhost NodeAddr=127.0.0.1 Port=[16821-$((16
 PartitionName=cpu Nodes=ALL Default=YES LLN=YES MaxTime=INFINITE DefaultTime=60 State=UP PriorityTier=2 PreemptMode=OFF
 PartitionName=owner Nodes=ALL AllowAccounts=owner PriorityTier=2 PreemptMode=OFF
 PartitionName=gpu Nodes=ALL QOS=gpu LLN=YES MaxTime=INFINITE DefaultTime=60 State=UP PriorityTier=2 PreemptMode=OFF
+PartitionName=lab Nodes=ALL Hidden=YES LLN=YES DefaultTime=60 PriorityTier=2 PreemptMode=OFF
 PartitionName=few Nodes=ALL QOS=few DefaultTime=60 PriorityTier=2 PreemptMode=OFF
 PartitionName=brief Nodes=ALL QOS=brief DefaultTime=1 PriorityTier=2 PreemptMode=OFF
 # Its jobs give way to those of the others: they get a signal, and end some seconds later, to run again.

@@ -14,6 +14,8 @@ import yaml
 from helpers import ROOT
 from jobs import finished, run, submit, wait_until
 
+from emdiffuse.runtime.slurm.choice import Chooser
+from emdiffuse.runtime.slurm.requests import JobRequest
 from emdiffuse.runtime.slurm.site import query_site
 
 WITHOUT_ACCOUNTING = "/tmp/emdiffuse-slurm/plain/slurm.conf"
@@ -60,28 +62,23 @@ def converted(folder):
     return len(list(folder.glob("results/acquired/*/zarr.json")))
 
 
-def test_limits_of_the_real_cluster_are_read(cluster):
-    site = query_site()
-    assert not site.accesses("owner")
-    (gpu,) = site.accesses("gpu", "lab7")
-    assert (gpu.minutes, gpu.max_per_node("gres/gpu"), gpu.max_per_node("cpu"), gpu.max_nodes) == (
-        240,
-        1,
-        2,
-        2,
-    )
-    assert site.accesses("few", "lab7")[0].total("queued") == 1
+def test_choices_and_limits_at_the_real_cluster(cluster):
+    chooser = Chooser(query_site())
+    request = chooser.complete(JobRequest(account="lab7", gpus=1))
+    assert (request.partition, chooser.time_limit(request), chooser.cores(request)) == ("gpu", 240, 2)
+    assert chooser.largest(request, "memory_mb", 64000) == 10000, "only trials tell this"
+    assert {"owner", "lab"}.isdisjoint(chooser.alternatives(request, "partition"))
 
 
 @pytest.mark.parametrize(
     ("options", "advice"),
     [
-        ("--default-resources slurm_account=owner", "set `slurm_account` to lab7"),
+        ("--default-resources slurm_account=owner", "set `slurm_account` to "),
         ("--default-resources qos=long", "set `qos` to normal"),
         ("--default-resources constraint=amd", "remove `constraint`"),
-        ("--default-resources clusters=annex", "set `clusters` to emdiffuse"),
+        ("--default-resources clusters=annex", "remove `clusters`"),
         ("--slurm-reservation course", "remove `slurm-reservation`"),
-        ("--set-threads acquire=3", "set `acquire` to at most 2"),
+        ("--set-threads acquire=3", "set `acquire` under `set-threads` to at most 2"),
     ],
 )
 def test_dry_run_explains_what_slurm_refuses(start, log, options, advice):
@@ -92,8 +89,11 @@ def test_dry_run_explains_what_slurm_refuses(start, log, options, advice):
 @pytest.mark.parametrize(
     ("options", "advice"),
     [
-        ("--default-resources slurm_partition=owner", "not open to you: set `slurm_partition` to cpu, "),
-        ("--set-resources acquire:slurm_partition=gpu acquire:runtime=300", "set `runtime` to at most 240"),
+        ("--default-resources slurm_partition=owner", "open to you: set `slurm_partition` to cpu, "),
+        (
+            "--set-resources acquire:slurm_partition=gpu acquire:runtime=300",
+            "exceeds the limit of 240 minutes",
+        ),
     ],
 )
 def test_dry_run_only_warns_about_what_slurm_accepts(start, log, options, advice):
@@ -147,9 +147,9 @@ exec {shutil.which("sbatch")} "$@"
 @pytest.mark.parametrize(
     ("options", "restoring"),
     [
-        ("--set-resources restore:gpu=1 restore:gres=gpu:a100:1", "gpu:a100:1"),
+        ("--set-resources restore:gres=gpu:a100:1", "gpu:a100:1"),
         ("--default-resources gpu_model=a100", "gpu:a100:1"),
-        ("--set-resources restore:gpu=1 restore:gpu_model=tesla_v100-sxm2", "gpu:tesla_v100-sxm2:1"),
+        ("--set-resources restore:slurm_extra='--gpus-per-node=tesla_v100-sxm2:1'", "gpu:tesla_v100-sxm2:1"),
         ("--set-resources restore:gpu=0 restore:slurm_partition=cpu", "--threads 6 restore "),
     ],
 )

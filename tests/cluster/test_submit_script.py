@@ -57,7 +57,7 @@ def test_new_project_trains_and_restores_where_the_script_sends_it(attempt, tmp_
 
 def test_named_partition_is_refused_in_the_words_of_the_site(attempt, tmp_path):
     done = attempt(*INIT, "--gpu-partition", "gpu")
-    assert done.returncode and "(jobs must not name a partition); leave this option out" in done.stderr
+    assert done.returncode and "(jobs must not name a partition); leave --gpu-partition out" in done.stderr
 
     (tmp_path / "config.yaml").write_text(CONFIG)
     command = ["snakemake", "--snakefile", ROOT / "workflow/Snakefile", "--configfile", "config.yaml"]
@@ -65,6 +65,5 @@ def test_named_partition_is_refused_in_the_words_of_the_site(attempt, tmp_path):
     done = attempt(*command, "--set-resources", "restore:slurm_partition=gpu")
     assert done.returncode
     assert done.stderr.splitlines()[-1] == (
-        "error: SLURM refuses the rule restore (jobs must not name a partition), but accepts it without a "
-        'partition: set `slurm_partition` to ""'
+        'error: SLURM refuses the rule restore (jobs must not name a partition): set `slurm_partition` to ""'
     )

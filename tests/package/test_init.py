@@ -436,7 +436,9 @@ def test_cluster_profile_requests_the_given_partitions(gpu, raw, tmp_path, monke
     assert profile["default-resources"]["slurm_account"] == "lab7"
     for rule in ("train", "restore"):
         resources = profile["set-resources"][rule]
-        assert (resources.get("slurm_partition"), resources.get("gpu")) == (("fast", 1) if gpu else (None, 0))
+        assert (resources.get("slurm_partition"), resources.get("gpu")) == (
+            ("fast", None) if gpu else (None, 0)
+        )
 
 
 def test_unknown_cluster_settings_stay_marked():

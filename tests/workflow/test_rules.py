@@ -106,7 +106,9 @@ def test_small_project_takes_five_submissions_and_names_gpus_beyond_its_batch(tm
         assert bool(is_named) == (count > 4)
 
 
-def test_option_changes_only_the_resources_that_it_names(tmp_path, specimen, commands):
+def test_option_that_replaces_a_section_of_the_profile_keeps_the_gpus_and_the_launcher(
+    tmp_path, specimen, commands
+):
     project = Project(tmp_path / "run", specimen, commands)
     profile = yaml.safe_load((ROOT / "profiles/slurm/profile.yaml").read_text())
     profile["default-resources"] |= {"slurm_partition": "cpu", "slurm_account": "'2024-1'"}
@@ -123,21 +125,9 @@ def test_option_changes_only_the_resources_that_it_names(tmp_path, specimen, com
 
     before = requests()
     assert {("train", "launcher=submitit"), ("train", "gpu=2"), ("plan", "slurm_account=2024-1")} <= before
-    after = requests("--set-resources", "restore:mem_mb=32000", "--default-resources", "mem_mb=0")
-    assert {item.partition("=")[0] for _, item in before ^ after} == {"mem_mb"}
-    assert {item for _, item in after - before} == {"mem_mb=0", "mem_mb=32000"}
+    after = requests("--set-resources", "restore:mem_mb=32000")
+    assert {("train", "launcher=submitit"), ("train", "gpu=1"), ("restore", "gpu=1")} <= after
     assert [rule for rule, item in after if item == "mem_mb=32000"] == ["restore"]
-
-
-def test_option_keeps_the_other_limits_and_workers_of_a_profile(tmp_path, specimen, commands):
-    project = Project(tmp_path / "run", specimen, commands)
-    profile = {"cores": 2, "resources": {"mem_mb": 123, "runtime": 9}, "set-scatter": ["convert=3"]}
-    (tmp_path / "site").mkdir()
-    (tmp_path / "site/profile.yaml").write_text(yaml.safe_dump(profile))
-    options = ("--dry-run", "--resources", "runtime=7", "--set-scatter", "restore=1")
-    done = project.run(*options, profile=tmp_path / "site")
-    for expected in ("3-of-3", "mem_mb=123,", "runtime=7"):
-        assert expected in done.stdout + done.stderr
 
 
 def test_run_without_slurm_stops_and_names_the_local_profile(monkeypatch):

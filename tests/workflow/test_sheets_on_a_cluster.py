@@ -20,7 +20,7 @@ from emdiffuse.project.creation.proposal import GivenModel
 from emdiffuse.project.running.status.progress import read_stages
 
 SBATCH = """
-if [ "$1" = --test-only ]; then ! cat refusal 2>/dev/null; exit; fi
+if [ "$1" = --test-only ]; then ! { echo "$@" | grep -qsf refused && echo Invalid partition; }; exit; fi
 for word; do case $word in --wrap=*) job=${word#--wrap=};; esac; done
 echo "$@" >> submissions
 id=$(wc -l < submissions)
@@ -221,18 +221,15 @@ def test_unedited_profile_finds_the_partitions_of_a_site(sheet, has_gpus):
     assert f"gpu={int(has_gpus)}" in requests["restore"]
 
 
-def test_profile_that_cannot_work_is_refused_with_its_lines(sheet):
+def test_profile_that_cannot_work_is_refused_with_what_slurm_accepts(sheet):
     snakemake, path = sheet(1), Path("profiles/slurm/profile.yaml")
     Path("bin/sinfo").write_text("#!/bin/sh\necho 'main*|15:00|(null)\naccel|15:00|gpu:4'\n", "utf-8")
     text = path.read_text(encoding="utf-8").replace("# slurm_partition:", "slurm_partition:")
     path.write_text(text, encoding="utf-8")
-    lines = [number for number, line in enumerate(text.splitlines(), 1) if "slurm_partition:" in line]
-    Path("refusal").write_text("allocation failure: Invalid partition name specified", encoding="utf-8")
+    Path("refused").write_text("partition=cpu\npartition=gpu\n", encoding="utf-8")
     error = snakemake().splitlines()[-1]
-    assert f"no partition cpu: set `slurm_partition` to main or accel ({path}, line {lines[0]})" in error
-    assert (
-        f"no partition gpu: set `slurm_partition` to accel ({path}, lines {lines[1]} and {lines[2]})" in error
-    )
+    assert "(Invalid partition): set `slurm_partition` to main or accel;" in error
+    assert error.endswith("restore (Invalid partition): set `slurm_partition` to accel")
     assert not Path("submissions").exists()
 
 
@@ -256,18 +253,14 @@ def test_time_limit_may_have_a_unit(sheet):
 
 
 @pytest.mark.parametrize("gres", ["gpu:1", "(null)"])
-def test_profile_of_a_site_gets_gpus_and_keeps_its_account(sheet, gres):
+def test_profile_of_a_site_gets_gpus(sheet, gres):
     snakemake = sheet(1)
     Path("bin/sinfo").write_text(f"#!/bin/sh\necho 'cpu*|15:00|{gres}'; echo 'fast|15:00|gpu:4'\n", "utf-8")
     defaults = "{slurm_account: lab, slurm_partition: cpu}"
     Path("site.yaml").write_text("executor: slurm\njobs: 9\ndefault-resources: " + defaults, "utf-8")
     output = snakemake("--dry-run", profile="site.yaml")
-    assert output.count("gpu=1") == (gres == "gpu:1")
-    assert ("restore:slurm_partition=fast" in output) == (gres != "gpu:1")
-    assert output.count("--set-resources") == (gres != "gpu:1")
-    output = snakemake("--dry-run", "--workflow-profile", "profiles/slurm", profile="site.yaml")
-    requests = re.findall(r"resources: .*", output.partition("rule all")[0])
-    assert requests and all("slurm_account=lab" in line and "slurm_partition" in line for line in requests)
+    assert output.count("gpu=1") == 1
+    assert f"slurm_partition={'cpu' if gres == 'gpu:1' else 'fast'}" in requests_by_rule(output)["restore"]
 
 
 @pytest.mark.slow

@@ -22,7 +22,6 @@ from emdiffuse.project.estimation.workload import DEFAULT_LIMITS
 from emdiffuse.project.running.cluster.containers import configure_apptainer
 from emdiffuse.project.running.cluster.gpus import gpu_count
 from emdiffuse.project.running.events import scheduled_run
-from emdiffuse.project.running.invocation import SCATTER_SECTION
 from emdiffuse.project.running.options import check_options, gpu_option, restore_options
 from emdiffuse.project.running.run import add_command_to_path
 
@@ -53,7 +52,7 @@ announce_plugins(file for model in CONFIG.models.values() for file in model.plug
 
 
 scattergather:
-    **(DEFAULT_LIMITS | RUN.invocation.declared(SCATTER_SECTION)),
+    **DEFAULT_LIMITS,
 
 
 # In the rules of a restoration, the wildcard `model` is its label: its `name`, or else that of its model.
@@ -100,10 +99,6 @@ def benchmark_file(job):
     return str(layout.benchmarks(layout.RESULTS) / f"{job}.tsv")
 
 
-def gpus(rule):
-    return lambda wildcards: SCHEDULING.gpus[rule]
-
-
 def renamed(rule):
     """Return the name that a rule gets in the user's Snakefile."""
     return rules.folders.rule.name.replace("folders", rule)
@@ -124,18 +119,12 @@ def requests(name, **own):
 
 def threads_of(rule):
     """Return the threads of a job, from the size of its work; `set-threads` overrides it."""
-
-    def threads(wildcards):
-        return SCHEDULING.workload.threads(rule, dict(wildcards.items()))
-
-    return SCHEDULING.threads(renamed(rule), threads)
+    return lambda wildcards: SCHEDULING.workload.threads(rule, dict(wildcards.items()))
 
 
 def worker_threads(rule, usual):
     """Return the threads of a worker: the `usual` number, or the cores of a node that it gets to itself."""
-    return SCHEDULING.threads(
-        renamed(rule), lambda wildcards: SCHEDULING.workload.node_cores.get(rule, usual)
-    )
+    return lambda wildcards: SCHEDULING.workload.node_cores.get(rule, usual)
 
 
 def launch_options(wildcards, resources, threads):
@@ -144,4 +133,6 @@ def launch_options(wildcards, resources, threads):
         return f"--processes {max(gpu_count(resources), 1)}{gpu_option(resources)}"
     request = shlex.quote(json.dumps(SCHEDULING.training_request(resources, threads)))
     launcher = f"--launcher {resources.launcher} --resources {request}"
-    return launcher + gpu_option(resources)
+    has_none = not (gpu_count(resources) or "--gpus" in request)
+    device = " --device cpu" if has_none and SCHEDULING.site_lists_gpus else ""
+    return launcher + device + gpu_option(resources)

@@ -49,7 +49,7 @@ rule restore:
         "../envs/emdiffuse.yaml"
     threads: threads_of("restore")
     resources:
-        **requests("restore", gpu=gpus("restore")),
+        **requests("restore"),
     params:
         arguments=arguments("restore"),
         options=lambda wildcards, resources: restore_options(resources),

@@ -1,4 +1,5 @@
 # Models: trained here or imported.
+LAUNCHER = SCHEDULING.destinations.launcher
 
 
 rule train:
@@ -20,16 +21,16 @@ rule train:
     benchmark:
         benchmark_file("train/{model}")
     retries: 0  # a submitted training requeues itself
-    localrule: SCHEDULING.submits_training or IN_CLUSTER_JOB
+    localrule: LAUNCHER == "submitit" or IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
     # The image has no SLURM client to submit a training with.
     container:
-        None if SCHEDULING.submits_training else IMAGE
+        None if LAUNCHER == "submitit" else IMAGE
     # Or all cores of a smaller machine; more do not speed up a small network.
-    threads: SCHEDULING.threads(renamed("train"), 8)
+    threads: 8
     resources:
-        **requests("train", gpu=gpus("train"), launcher="local"),
+        **requests("train", launcher=LAUNCHER),
     params:
         arguments=arguments("train"),
         launch=launch_options,

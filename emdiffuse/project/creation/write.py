@@ -23,7 +23,7 @@ from emdiffuse.project.creation.entries import GIVEN_DENOISER_ENTRY, MAX_SHIPPED
 from emdiffuse.project.creation.holding_out import held_out_names
 from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain
 from emdiffuse.project.creation.survey import RawData
-from emdiffuse.project.estimation.workload import MAX_MINUTES, MAX_OPENED_DATASETS
+from emdiffuse.project.estimation.workload import MAX_OPENED_DATASETS
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.version import __version__
@@ -204,7 +204,7 @@ def local_profile(cores: int, gpus: int, datasets: int = 1) -> str:
 def slurm_profile(cluster: ClusterSettings) -> str:
     """Return the profile of a cluster."""
     threads = min(cluster.cores_per_gpu or 0, MAX_GPU_THREADS)
-    return _render("slurm.yaml.j2", cluster=cluster, gpu_threads=threads, day=MAX_MINUTES)
+    return _render("slurm.yaml.j2", cluster=cluster, gpu_threads=threads)
 
 
 def write_folder(folder: Path, files: dict[str, str]) -> None:

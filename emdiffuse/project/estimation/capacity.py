@@ -9,16 +9,12 @@ import yaml
 
 from emdiffuse.costs import work
 from emdiffuse.project.estimation import workload
-from emdiffuse.project.rules import GPU_RULES, RULES
-from emdiffuse.project.running.cluster.gpus import resources_of_rule
-from emdiffuse.project.running.cluster.sbatch import as_request
+from emdiffuse.project.rules import GPU_RULES
+from emdiffuse.project.running.cluster.sbatch import request_of_rule, worker_cores
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.slurm.choice import complete_request
-from emdiffuse.runtime.slurm.obstacles import concurrent_jobs, cores_per_gpu, granted_accesses, whole_node
-from emdiffuse.runtime.slurm.requests import JobRequest
-from emdiffuse.runtime.slurm.site import Site, query_site
-from emdiffuse.runtime.slurm.trials import TrialSubmitter
+from emdiffuse.runtime.slurm.choice import Chooser
+from emdiffuse.runtime.slurm.site import query_site
 
 SITE_KEYS = {"slurm_partition", "slurm_account"}
 """The resources which show that a profile has been set up for a cluster."""
@@ -48,7 +44,11 @@ def usual_profile(folder: Path) -> Path:
     """Return the profile to run a project with: that for SLURM once it names a partition or an account."""
     cluster = folder / "profiles" / "slurm"
     options = _read_profile(cluster)
-    is_set_up = any(SITE_KEYS & _resources(options, rule).keys() for rule in GPU_RULES)
+    sections = [
+        _section(options, "default-resources"),
+        *(_own_resources(options, rule) for rule in GPU_RULES),
+    ]
+    is_set_up = any(SITE_KEYS & section.keys() for section in sections)
     return cluster if is_set_up else folder / "profiles" / "local"
 
 
@@ -67,45 +67,25 @@ def read_capacity(profile: Path, has_gpu: bool = False) -> Capacity:
             else capacity
         )
 
-    # On a cluster, the site says whether its partitions have GPUs, and how many jobs may run.
-    site = query_site()
-    requests = {rule: _request(site, options, rule) for rule in (*GPU_RULES, "convert")}
-    gpu_rules = tuple(rule for rule in GPU_RULES if requests[rule].gpus)
-    restoring = _sized_worker(site, options, requests["restore"], RULES["restore"].megabytes)
-    converting = replace(
-        requests["convert"], cpus=workload.DEFAULT_CORES, memory_mb=RULES["convert"].megabytes
-    )
-
-    most = _count(options.get("jobs")) or workload.MAX_HELPERS
-    jobs, allowed = (min(concurrent_jobs(site, job) or most, most) for job in (converting, restoring))
-    if restoring.gpus and (gpus := _count(_section(options, "resources").get("gpu"))):
-        allowed = min(allowed, max(gpus // restoring.gpus, 1))
-    default = workload.MAX_GPU_WORKERS if restoring.gpus else allowed
-    at_once = min(workers or default, allowed)
-    return Capacity(jobs, at_once, restoring.cpus, True, gpu_rules, at_once == workers, profile)
-
-
-def _request(site: Site, options: Mapping[str, Any], rule: str) -> JobRequest:
-    """Return the request of a rule, in the partition that the run will choose."""
+    # On a cluster, the site says whether its partitions have GPUs, and how many jobs they hold.
+    chooser = Chooser(query_site())
     settings = {key.removeprefix("slurm-").replace("-", "_"): value for key, value in options.items()}
-    stated = as_request({"gpu": int(rule in GPU_RULES)} | _resources(options, rule), settings)
-    trials = TrialSubmitter()
-    request = complete_request(site, stated, trials)
-    accesses = granted_accesses(site, request)
-    if accesses and not any(access.suits(uses_gpu=True) for access in accesses):
-        return complete_request(site, replace(stated, gpus=0), trials)
-    return request
-
-
-def _sized_worker(site: Site, options: Mapping[str, Any], request: JobRequest, megabytes: int) -> JobRequest:
-    """Return the request of a worker that restores, with its cores and its memory."""
-    cores = _count(_section(options, "set-threads").get("restore"))
-    if request.gpus:
-        cores = cores or min(cores_per_gpu(site, request) or workload.DEFAULT_CORES, work.MAX_GPU_THREADS)
-        megabytes = workload.gpu_worker_megabytes(megabytes, cores)
-    cores = cores or whole_node(site, request).get("cpu", workload.DEFAULT_CORES)
-    stated = _count(_own_resources(options, "restore").get("mem_mb"))
-    return replace(request, cpus=cores, memory_mb=stated or megabytes)
+    defaults = _section(options, "default-resources")
+    requests = {
+        rule: request_of_rule(chooser, rule, defaults, _own_resources(options, rule), settings)
+        for rule in (*GPU_RULES, "convert")
+    }
+    gpu_rules = tuple(rule for rule in GPU_RULES if requests[rule].gpus)
+    cores = _count(_section(options, "set-threads").get("restore")) or worker_cores(
+        chooser, requests["restore"]
+    )
+    most = _count(options.get("jobs")) or workload.MAX_HELPERS
+    jobs, allowed = (
+        min(chooser.site.concurrent_jobs(replace(requests[rule], cpus=cpus)) or most, most)
+        for rule, cpus in (("convert", workload.DEFAULT_CORES), ("restore", cores))
+    )
+    at_once = min(workers or (workload.MAX_GPU_WORKERS if "restore" in gpu_rules else most), allowed)
+    return Capacity(jobs, at_once, cores, True, gpu_rules, at_once == workers, profile)
 
 
 def _read_profile(profile: Path) -> dict[str, Any]:
@@ -125,11 +105,6 @@ def _section(options: Mapping[str, Any], name: str) -> dict[str, Any]:
         return values
     entries = values if isinstance(values, list) else [values]
     return {key: value for key, _, value in (str(entry).partition("=") for entry in entries)}
-
-
-def _resources(options: Mapping[str, Any], rule: str) -> dict[str, Any]:
-    """Return the resources that a profile gives to a rule."""
-    return resources_of_rule(rule, _section(options, "default-resources"), _own_resources(options, rule))
 
 
 def _own_resources(options: Mapping[str, Any], rule: str) -> dict[str, Any]:

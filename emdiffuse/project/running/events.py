@@ -119,7 +119,6 @@ def scheduled_run(workflow: Any, *folders: Path) -> tuple[WorkflowRun, Schedulin
     scheduling = Scheduling(run)
     agenda = Agenda(run, Batching(scheduling))
     if run.invocation.is_main:
-        run.invocation.restore_profile_limits()
         listener = MainProcessListener(run, scheduling, agenda)
         logger.addHandler(listener)
         logger.addFilter(listener.keep_header)
@@ -129,16 +128,17 @@ def scheduled_run(workflow: Any, *folders: Path) -> tuple[WorkflowRun, Schedulin
             back_up_records(run.folder)
             logger.warning(DELETE_WARNING)
     elif run.invocation.is_cluster_job:
-        logger.addHandler(ClusterJobListener(run))
+        logger.addHandler(ClusterJobListener(run, scheduling))
     return run, scheduling, agenda
 
 
 class EventListener(logging.Handler):
     """A handler that passes each event to the method of the same name, such as ``job_info``."""
 
-    def __init__(self, run: WorkflowRun) -> None:
+    def __init__(self, run: WorkflowRun, scheduling: Scheduling) -> None:
         super().__init__()
         self.run = run
+        self.scheduling = scheduling
         self.invocation = run.invocation
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -159,10 +159,11 @@ class ClusterJobListener(EventListener):
         super().emit(record)
 
     def job_started(self, record: Any) -> None:
-        """Watch the time limit from the first job on."""
+        """Hide the GPUs of others, and watch the time limit from the first job on."""
         run = self.run
         with suppress(OSError):  # the job reports a full disk
             if jobs := [job for planned in self.invocation.jobs().values() for job in self._members(planned)]:
+                self.scheduling.hide_foreign_gpus(job.rule for job in jobs)
                 start = run.record.now()
                 requeue_before_time_limit(
                     lambda: any(has_saved_work(run, job, start) for job in jobs), requeue_limit(run, jobs)
@@ -191,8 +192,7 @@ class MainProcessListener(EventListener):
     """Handles the events in the process that the user started."""
 
     def __init__(self, run: WorkflowRun, scheduling: Scheduling, agenda: Agenda) -> None:
-        super().__init__(run)
-        self.scheduling = scheduling
+        super().__init__(run, scheduling)
         self.agenda = agenda
         self._has_begun = False
         self._has_started = False  # whether the folder was prepared for the first job
@@ -245,8 +245,6 @@ class MainProcessListener(EventListener):
             self.scheduling.require_valid_resources()
         except EmdiffuseError as error:
             exit_with_error(error)
-        if self.invocation.names_slurm:
-            self.scheduling.respell_gpus()
         for notice in startup_notices(config):
             logger.warning(notice)
 
@@ -475,7 +473,7 @@ class MainProcessListener(EventListener):
             self._start()
         if jobs:
             # Evaluate these cached properties now, which adds their values to the snapshot that jobs read.
-            self.scheduling.workload, self.scheduling.gpus  # noqa: B018
+            self.scheduling.workload, self.scheduling.gpus, self.scheduling.site_lists_gpus  # noqa: B018
         self.invocation.snapshot.save()
         if not jobs:
             return

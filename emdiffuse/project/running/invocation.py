@@ -1,19 +1,13 @@
 """What Snakemake was asked to do, and the jobs that it plans.
 
-Only this module touches Snakemake's objects. It replaces none of their methods, and changes nothing but the
-limits that an option has dropped, and the spelling of GPUs. The options come from the settings classes of
-Snakemake's API, and the jobs from the interfaces that it publishes for scheduler and executor plug-ins.
-There is no public way to see which rules a Snakefile has and what they make, or to change their resources.
-
-A *profile* is a YAML file of Snakemake's options. Its *sections*, such as ``set-resources`` and
-``default-resources``, correspond to the options of the same names. An option on the command line makes
-Snakemake drop the whole section of the profile; this module reads the profiles again to recover those values.
+Only this module touches Snakemake's objects, and it only reads them. The options come from the settings
+classes of Snakemake's API, and the jobs from the interfaces that it publishes for scheduler and executor
+plug-ins. There is no public way to see which rules a Snakefile has and what they make.
 """
 
 import io
 import os
 import re
-import shlex
 import sys
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from contextlib import redirect_stderr, suppress
@@ -32,17 +26,6 @@ from emdiffuse.project.running.data.snapshot import RunSnapshot
 from emdiffuse.runtime.paths import make_absolute
 
 LOCAL_EXECUTORS = (None, "local", "dryrun", "touch")
-SITE_RESOURCES = ("slurm_account", "qos", "constraint", "clusters", "slurm_extra")
-"""Resources that describe the cluster, and stay in force when another profile replaces the defaults."""
-# Sections of a profile, under names that no rule can have.
-DEFAULTS_SECTION = "--default-resources"
-THREADS_SECTION = "--set-threads"
-SCATTER_SECTION = "--set-scatter"
-LIMITS_SECTION = "--resources"
-RESOURCE_OPTION_PREFIXES = ("--prof", "--workflow-p", "--set-", "--default-r", "--res")
-"""How the options begin that give resources; Snakemake accepts abbreviations."""
-
-
 FILE_OPTION_PREFIXES = ("--report", "--summary", "-S", "--detailed", "-D", "--delete-", "--list-untracked")
 """How the options begin that concern the files of finished jobs."""
 
@@ -181,7 +164,7 @@ class Invocation:
         if self.is_dry_run:
             return self.may_submit and (
                 "mem_mb" in self.default_resources
-                or self._command_line.get("executor") not in LOCAL_EXECUTORS
+                or self._executor_options.get("executor") not in LOCAL_EXECUTORS
             )
         return self._executor_has("non_local_exec")
 
@@ -199,21 +182,7 @@ class Invocation:
     @property
     def names_slurm(self) -> bool:
         """Whether the options name the plugin for SLURM; this is known before Snakemake has loaded it."""
-        return self._command_line.get("executor") == "slurm"
-
-    @cached_property
-    def profile_files(self) -> list[Path]:
-        """The files of the profiles, first the one that overrides the others."""
-        options = self._command_line
-        names = [
-            options.get("workflow_profile") or "profiles/default",
-            *reversed(options.get("profile") or ()),
-        ]
-        files = []
-        for name in names:
-            path = Path(name)
-            files += [path] if path.is_file() else sorted(path.glob("*.yaml"))
-        return files
+        return self._executor_options.get("executor") == "slurm"
 
     @cached_property
     def slurm_settings(self) -> dict[str, Any]:
@@ -221,94 +190,24 @@ class Invocation:
         if self.uses_slurm:
             return dict(vars(self._workflow.executor_settings))
         given = {
-            key: value for key, value in self._command_line.items() if isinstance(value, str | int | Path)
+            key: value for key, value in self._executor_options.items() if isinstance(value, str | int | Path)
         }
         return {key.removeprefix("slurm_"): given[key] for key in given if key.startswith("slurm_")}
 
-    @cached_property
-    def _profile_sections(self) -> dict[str, dict[str, Any]]:
-        """The values in the profiles, by rule or section; empty if nothing can have overridden them.
-
-        An option such as ``--set-resources`` replaces the whole section of a profile, and not just the values
-        that it names. Our rules therefore declare the profile's values themselves, so that the option
-        overrides only those that it names.
-        """
-        return dict(self.snapshot.frozen("resources of the profiles", self._read_profiles))
-
-    def _read_profiles(self) -> dict[str, dict[str, Any]]:
-        """Parse the profiles without the other options of the command line; see `_profile_sections`."""
-        if not self._has_overrides:
-            return {}
-        given = self._command_line
-        profiles = [f"--profile={profile}" for profile in given.get("profile") or ()]
-        others = [f"--snakefile={self.snakefile}"]
-        if workflow_profile := given.get("workflow_profile"):
-            others.append(f"--workflow-profile={workflow_profile}")
-        sections = _resources_by_rule(_parse_options(*profiles, *others))
-
-        # If a later profile replaces the defaults of an earlier one, the `SITE_RESOURCES` stay in force.
-        defaults = sections[DEFAULTS_SECTION]
-        for profile in reversed(profiles):
-            own = _resources_by_rule(_parse_options(profile, "--workflow-profile=none"))[DEFAULTS_SECTION]
-            defaults = {key: own[key] for key in SITE_RESOURCES if key in own} | defaults
-
-        # Leave out the defaults that Snakemake still has, since a value that a rule declares overrides them.
-        kept = _resources_by_rule(given)[DEFAULTS_SECTION]
-        return sections | {
-            DEFAULTS_SECTION: {key: value for key, value in defaults.items() if key not in kept}
-        }
-
-    def declared(self, rule: str) -> dict[str, Any]:
-        """Return what the profiles have for a rule or in a section, as a rule would declare it."""
-        return {
-            name: _resource_value(name, value) for name, value in self._profile_sections.get(rule, {}).items()
-        }
-
-    @cached_property
+    @property
     def limits(self) -> dict[str, str]:
         """The values of ``--resources``."""
-        return self._merge_with_profiles(LIMITS_SECTION, self._settings.resources)
-
-    def restore_profile_limits(self) -> None:
-        """Give Snakemake those limits of the profiles that ``--resources`` has dropped, such as the GPUs."""
-        for name, value in self._profile_sections.get(LIMITS_SECTION, {}).items():
-            if name not in self._settings.resources:
-                self._workflow.register_resource(name, value)
-
-    def change_resources(self, rule: str, changes: Mapping[str, str | None]) -> None:
-        """Change resources of a rule, even those under `set-resources`; None removes one."""
-        self._workflow.get_rule(rule).resources.update(changes)
+        return _as_text(self._settings.resources)
 
     @cached_property
     def set_resources(self) -> dict[str, dict[str, str]]:
         """The values of ``--set-resources``, by rule."""
-        kept = self._settings.overwrite_resources
-        rules = {*kept, *self._profile_sections} - {
-            DEFAULTS_SECTION,
-            THREADS_SECTION,
-            SCATTER_SECTION,
-            LIMITS_SECTION,
-        }
-        return {rule: self._merge_with_profiles(rule, kept.get(rule, {})) for rule in rules}
-
-    def set_resources_option(self, changes: Mapping[str, Mapping[str, str]]) -> str:
-        """Return ``--set-resources`` with some changes by rule, and with what the user has typed there.
-
-        It has to be one option, because Snakemake keeps only the last of several.
-        """
-        is_typed = any(word.startswith("--set-resources") for word in sys.argv)
-        typed = self._settings.overwrite_resources if is_typed else {}
-        words = [
-            f"{rule}:{name}={value}"
-            for rule in {**typed, **changes}
-            for name, value in {**_as_written(typed.get(rule, {})), **changes.get(rule, {})}.items()
-        ]
-        return shlex.join(["--set-resources", *words])
+        return {rule: _as_text(given) for rule, given in self._settings.overwrite_resources.items()}
 
     @cached_property
     def set_threads(self) -> dict[str, str]:
         """The values of ``--set-threads``, by rule."""
-        return self._merge_with_profiles(THREADS_SECTION, self._settings.overwrite_threads)
+        return _as_text(self._settings.overwrite_threads)
 
     def resources(self, rule: str) -> dict[str, str]:
         """Return the resources that the profile gives to a rule, including the defaults."""
@@ -392,24 +291,21 @@ class Invocation:
         return dict(sorted(jobs.items()))
 
     @cached_property
-    def _command_line(self) -> dict[str, Any]:
-        return _parse_options(*sys.argv[1:]) if self.may_submit or self._has_overrides else {}
+    def _executor_options(self) -> dict[str, Any]:
+        """The executor and its options, which Snakemake hides from a Snakefile and drops in a dry run."""
+        from snakemake.cli import parse_args
 
-    @cached_property
-    def _has_overrides(self) -> bool:
-        """Whether there may be several sources of resources; parsing the options again takes time."""
-        sources = sum(word.startswith(RESOURCE_OPTION_PREFIXES) for word in sys.argv)
-        sources += ("SNAKEMAKE_PROFILE" in os.environ) + Path("profiles/default").exists()
-        return self.is_main and sources > 1
-
-    def _merge_with_profiles(self, section: str, kept: Mapping[str, Any]) -> dict[str, str]:
-        """Return a section of the profiles, overridden by the values that Snakemake has `kept`, as text."""
-        return _as_text({**self._profile_sections.get(section, {}), **kept})
+        if self.may_submit:
+            # It prints the profiles' names again, and exits if another program has started Snakemake.
+            with suppress(SystemExit), redirect_stderr(io.StringIO()):
+                options = vars(parse_args(sys.argv[1:])[1])
+                return {key: options[key] for key in options if key.startswith(("executor", "slurm_"))}
+        return {}
 
     @cached_property
     def default_resources(self) -> dict[str, str]:
         """The values of ``--default-resources``."""
-        return self._merge_with_profiles(DEFAULTS_SECTION, self._settings.default_resources or {})
+        return _as_text(self._settings.default_resources or {})
 
     def _executor_has(self, setting: str) -> bool:
         plugin = self._workflow.executor_plugin  # None for options such as --dag
@@ -421,57 +317,14 @@ def parse_minutes(text: str) -> int:
     return int(Resource("runtime", text).value or 0)
 
 
-def _parse_options(*arguments: str) -> dict[str, Any]:
-    """Return Snakemake's options with those of the profiles; none if another program has started it."""
-    from snakemake.cli import parse_args
-
-    with suppress(SystemExit), redirect_stderr(io.StringIO()):  # it would print the profiles' names again
-        _, options = parse_args(list(arguments))
-        return dict(vars(options))
-    return {}
-
-
-def _resources_by_rule(options: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    """Return the resources in Snakemake's options by rule, with the other sections."""
-    sections = {
-        DEFAULTS_SECTION: options.get("default_resources"),
-        THREADS_SECTION: options.get("set_threads"),
-        SCATTER_SECTION: options.get("set_scatter"),
-        LIMITS_SECTION: options.get("resources"),
-    }
-    sections |= options.get("set_resources") or {}
-    return {name: _as_written(resources or {}) for name, resources in sections.items()}
-
-
-def _as_written(resources: Mapping[str, Any]) -> dict[str, Any]:
-    """Return resources as the user wrote them; the command line wraps each in an object."""
-    values = {name: getattr(value, "raw", value) for name, value in resources.items()}
-    return {name: value for name, value in values.items() if value is not None}
-
-
 def _as_text(resources: Mapping[str, Any]) -> dict[str, str]:
-    """Return resources as text, without the quotes that keep Snakemake from evaluating them."""
+    """Return resources as they were written, without the quotes that keep Snakemake from evaluating them."""
+    values = {name: getattr(value, "raw", value) for name, value in resources.items()}
     return {
         name: re.sub(r"""^(['"])(.*)\1$""", r"\2", str(value))
-        for name, value in _as_written(resources).items()
+        for name, value in values.items()
+        if value is not None
     }
-
-
-def _resource_value(name: str, written: int | str) -> int | Callable[..., Any]:
-    """Return a number, or the function that evaluates a text as Snakemake would in a profile."""
-
-    def value(wildcards: Any, input: Any, attempt: int, async_run: Any, threads: int | None = None) -> Any:
-        return Resource.cli_evaluator(
-            name,
-            str(written),
-            wildcards=wildcards,
-            input=input,
-            attempt=attempt,
-            threads=threads,
-            async_run=async_run,
-        )
-
-    return written if isinstance(written, int) else value
 
 
 def once_per_workflow[Instance](create: Callable[..., Instance]) -> Callable[..., Instance]:

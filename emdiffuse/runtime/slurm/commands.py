@@ -118,6 +118,12 @@ def parse_names(text: str) -> tuple[str, ...]:
     return tuple(text.split(","))
 
 
+def parse_count(text: str) -> int:
+    """Parse a number of cores, megabytes or nodes, where ``32+`` means 32 or more; 0 for other text."""
+    number = text.removesuffix("+")
+    return int(number) if number.isdecimal() else 0
+
+
 def parse_seconds(text: str) -> int | None:
     """Parse a time, [days-]hours:minutes:seconds with leading parts omitted; None if it is unlimited."""
     days, dash, clock = text.rpartition("-")
@@ -138,13 +144,12 @@ def parse_minutes(text: str) -> int | None:
 
 def parse_amounts(text: str) -> dict[str, int]:
     """Parse trackable resources, such as ``cpu=4,mem=62.50G,gres/gpu:a100=1``. Memory is in megabytes."""
-    amounts = {}
-    for name, number, unit in re.findall(r"([^,=\s]+)=(\d+(?:\.\d+)?)([KMGTP]?)", text):
-        factor = MEGABYTES_PER_UNIT[unit] if unit else 1
-        if unit and name != "mem":  # a count, not megabytes, so K means 1024
-            factor *= 2**20
-        amounts[name] = int(float(number) * factor)
-    return amounts
+    entries = re.findall(r"([^,=\s]+)=(\d+(?:\.\d+)?)([KMGTP]?)", text)
+    return {
+        name: int(float(number) * MEGABYTES_PER_UNIT[unit or "M"])
+        for name, number, unit in entries
+        if name == "mem" or not unit  # no job reaches a count in thousands
+    }
 
 
 def parse_gpus(resources: str) -> dict[str, int]:

@@ -86,7 +86,7 @@ def queued_jobs(cluster: str = "", states: str = "") -> list[QueuedJob]:
     """Return the user's unfinished jobs, or those in the given comma-separated `states`."""
     options = [f"--states={states}"] if states else []
     text = commands.output(
-        "squeue", "--me", "--noheader", "--format=%i|%T|%P|%r|%Z|%k", *options, cluster=cluster
+        "squeue", "--me", "--all", "--noheader", "--format=%i|%T|%P|%r|%Z|%k", *options, cluster=cluster
     )
     return [QueuedJob(**row) for row in commands.parse_table(text or "", QueuedJob._fields)]
 

@@ -79,7 +79,7 @@ class Submission:
         else:
             selection = ["--format=%i|%o"]
             identity = self._arguments[-1]
-        command = ["squeue", "--me", "--noheader", f"--states={SOUND_STATES}", *selection]
+        command = ["squeue", "--me", "--all", "--noheader", f"--states={SOUND_STATES}", *selection]
         process = commands.run(
             *command, cluster=self._options.clusters, seconds=commands.LONG_TIMEOUT_SECONDS
         )

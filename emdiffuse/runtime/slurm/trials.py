@@ -8,7 +8,6 @@ from functools import cache
 from typing import Literal, NamedTuple
 
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.runtime.slurm.obstacles import Obstacle
 from emdiffuse.runtime.slurm.requests import JobRequest
 from emdiffuse.runtime.slurm.temporary import temporary_error
 
@@ -28,13 +27,6 @@ class TrialVerdict(NamedTuple):
     outcome: Literal["accepted", "refused", "no nodes", "unknown"]
     words: str = ""
     partition: str = ""
-
-    def refuses(self, obstacle: Obstacle | None) -> bool:
-        """Return whether a submission would fail.
-
-        "No nodes" may be temporary, so it counts only if the cluster's configuration shows an `obstacle`.
-        """
-        return self.outcome == "refused" or (self.outcome == "no nodes" and obstacle is not None)
 
 
 class TrialSubmitter:

@@ -2,7 +2,8 @@
 
 Snakemake's plugin and submitit both run ``sbatch`` once, and take any error for a failure of the job. So the
 folder ``wrappers`` is put first on PATH, and its ``sbatch`` runs `submitting`. That process shares a folder
-of *notes* with the run, and gives up when the folder is gone.
+of *notes* with the run, and gives up when the folder is gone. The other wrappers make sure that the plugin
+sees the end of every job.
 """
 
 import os
@@ -40,7 +41,8 @@ class SlurmWrappers:
         self._has_stopped = threading.Event()
         self._notes = Path(tempfile.mkdtemp(prefix="emdiffuse-slurm-"))
         settings = commands.output("scontrol", "show", "config")
-        (self._notes / "settings").write_text(settings or "", encoding="utf-8")
+        # With a short MinJobAge, the plugin would turn to sacct, which needs accounting. It reads the first.
+        (self._notes / "settings").write_text(f"MinJobAge = 24 hours\n{settings or ''}", encoding="utf-8")
         (self._notes / ANSWERS_FILE).touch()
         variables = {
             "PATH": os.pathsep.join([str(commands.WRAPPERS), *os.get_exec_path()]),

@@ -2,16 +2,15 @@
 
 import ctypes
 import itertools
-import re
 import shutil
 import sys
-from collections import Counter
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import numpy as np
 import pytest
 import torch
+from slurm_answers import answer
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
@@ -19,7 +18,7 @@ from emdiffuse.doctor import checks
 from emdiffuse.doctor.checks import Check
 from emdiffuse.doctor.model_trials import TRIALS
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.slurm.site import Association, Partition, Site
+from emdiffuse.runtime.slurm.site import Account, Node, Partition, Site
 
 
 @pytest.fixture
@@ -50,7 +49,7 @@ def test_report_marks_advice_and_fatal_findings():
 @pytest.fixture(autouse=True)
 def _plain_machine(patch, monkeypatch):
     """Make up a machine without programs, cluster or GPU, on which the disk is tried with little data."""
-    patch(TRIAL_BYTES=2**20, TRIAL_FILES=3, TrialSubmitter=Mock, require_torchvision=Mock())
+    patch(TRIAL_BYTES=2**20, TRIAL_FILES=3, require_torchvision=Mock())
     monkeypatch.setattr(shutil, "which", lambda name: None)
     monkeypatch.setattr(ctypes, "CDLL", Mock())
     monkeypatch.setattr(checks.machine, "gpu_names", list)
@@ -131,8 +130,7 @@ def test_folder_that_cannot_be_written_is_reported(tmp_path, found):
 
 
 def partition(name, minutes=None, gpus=0, **record):
-    nodes = Counter({"cpu": 8, "gres/gpu": gpus, "gres/gpu:": gpus}) if gpus else Counter(cpu=8)
-    return Partition(name, name == "short", minutes, (nodes,), record=record)
+    return Partition(name, name == "short", minutes, (Node(8, 0, {"": gpus} if gpus else {}),), record)
 
 
 @pytest.fixture
@@ -141,6 +139,7 @@ def join_cluster(patch, monkeypatch):
 
     def join(*partitions, **facts):
         monkeypatch.setattr(shutil, "which", {"sinfo": "/bin/sinfo"}.get)
+        answer(monkeypatch, {"sbatch": lambda line: (int("=refused" in line), "give a wckey")})
         patch(query_site=lambda: Site({entry.name: entry for entry in partitions}, **facts))
 
     return join
@@ -156,30 +155,17 @@ def test_partitions_are_listed_with_their_limits(join_cluster, found):
     join_cluster(
         partition("short", minutes=90),
         partition("gpu", gpus=4, PreemptMode="CANCEL", GraceTime="0"),
-        partition("private", AllowGroups="others"),
-        partition("hidden", AllowGroups="others", Hidden="YES"),
-        groups=frozenset({"lab"}),
+        partition("private", AllowAccounts="others"),
+        partition("refused"),
+        partition("hidden", Hidden="YES"),
+        accounts=(Account("lab"),),
     )
-    short, gpu, private = (check.finding for check in found("partition"))
-    assert "1.5 h" in short and "no time limit, 4 GPUs" in gpu and "not open" in private
-    assert re.search("in short.*GPU in gpu", found("SLURM")[0].finding)
-    assert found("preemption")[0].finding.startswith("gpu:")
-
-
-def test_accounts_with_the_same_limits_share_a_line(join_cluster, found):
-    accounts = [Association(name, qualities=("low",)) for name in "ba"]
-    accounts.append(Association("c", limits={("user", "queued"): 5}))
-    settings = {"AccountingStorageEnforce": "limits"}
-    join_cluster(partition("short", 6000), associations=tuple(accounts), settings=settings)
-    shared, limited = (check.finding for check in found("partition"))
-    assert "account a or b; QOS low" in shared and "5 jobs" in limited and "account c" in limited
-
-
-@pytest.mark.parametrize(("age", "too_soon"), [("", False), (0, False), (10, True), (300, False)])
-def test_finished_jobs_must_stay_listed_until_the_next_poll(join_cluster, found, age, too_soon):
-    """To SLURM, an age of 0 means forever."""
-    join_cluster(partition("short"), settings={"MinJobAge": f"{age} sec"})
-    assert [bool(check.advice) for check in found("accounting")] == [too_soon]
+    short, gpu, private, refused = found("partition")
+    assert "1.5 h, account lab" in short.finding and "no time limit, 4 GPUs" in gpu.finding
+    assert "not open" in private.finding and "give a wckey" in refused.finding
+    assert "preempted" in gpu.advice and not short.advice
+    without_gpu, with_gpu = (check.finding for check in found("SLURM"))
+    assert "partition short" in without_gpu and "partition gpu" in with_gpu
 
 
 def test_installed_browser_is_named(monkeypatch, found):

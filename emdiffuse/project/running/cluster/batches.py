@@ -10,10 +10,10 @@ from functools import cache
 from typing import Any
 
 from emdiffuse.project.estimation import workload
-from emdiffuse.project.rules import GPU_RULES, PARENT_RULES
+from emdiffuse.project.rules import PARENT_RULES
 from emdiffuse.project.running.cluster.groups import MAX_SHORT_JOB_SECONDS, ShortJob, form_groups
 from emdiffuse.project.running.cluster.scheduling import Scheduling
-from emdiffuse.project.running.invocation import DEFAULTS_SECTION, parse_minutes
+from emdiffuse.project.running.invocation import parse_minutes
 from emdiffuse.project.running.status.jobs import SILENT_END_PHRASE, ScheduledJob
 
 DEFAULT_GROUP_MINUTES = 60
@@ -126,7 +126,9 @@ class Batching:
 
     def _kind(self, rule: str) -> tuple[object, ...]:
         """Return what the jobs of a batch have in common."""
-        is_apart = rule in GPU_RULES and (self.invocation.submits or "gpu" in self.invocation.limits)
+        is_apart = rule in self.scheduling.gpu_rules and (
+            self.invocation.submits or "gpu" in self.invocation.limits
+        )
         resources = self.resources(rule)
         if not is_apart and not self.invocation.submits:
             resources = {key: text for key, text in resources.items() if key != "gpu"}
@@ -144,14 +146,11 @@ class Batching:
     def _resources(self, rule: str) -> dict[str, str]:
         """Return the resources of a rule that a batch takes over, as text."""
         destinations = self.scheduling.destinations
-        own = self.invocation.set_resources.get(self.run.name_of(rule), {})
         values: dict[str, Any] = destinations.given(rule)
         if self.invocation.may_submit:
             values |= destinations.chosen_resources(rule)
-        if rule in GPU_RULES and "gpu" not in own:
-            values["gpu"] = self.scheduling.gpus[rule]
-        if self.invocation.names_slurm:
-            values |= self.scheduling.gpu_changes(rule)
+        if rule in self.scheduling.gpu_rules:
+            values.setdefault("gpu", self.scheduling.gpus[rule])
         keys = {*self._keys(), "unusable_gpu", "precision", "batch", "compile"}
         return {key: str(value) for key, value in values.items() if key in keys and value is not None}
 
@@ -189,9 +188,7 @@ class Batching:
 
             return value
 
-        resources = self.invocation.declared(DEFAULTS_SECTION) | {
-            key: taken_over(key) for key in self._keys()
-        }
+        resources: dict[str, Any] = {key: taken_over(key) for key in self._keys()}
         if scheduling.default_memory_per_core:
             resources["mem_mb_per_cpu"] = per_core
         return resources | {"runtime": runtime, "mem_mb": memory}

@@ -14,14 +14,16 @@ from functools import cache
 from types import SimpleNamespace
 from typing import Any
 
-from emdiffuse.project.running.cluster.gpus import gpu_count, gpu_model
+from emdiffuse.costs.work import MAX_GPU_THREADS
+from emdiffuse.project.estimation.workload import DEFAULT_CORES
+from emdiffuse.project.rules import GPU_RULES
+from emdiffuse.project.running.cluster.gpus import gpu_count, gpu_model, resources_of_rule
 from emdiffuse.runtime.errors import LaunchError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.slurm import commands
+from emdiffuse.runtime.slurm.choice import Chooser
 from emdiffuse.runtime.slurm.requests import TRIAL_MEMORY_MB, JobRequest, split_options
 
-NO_PARTITION_FILTER = "left-to-the-site"
-"""A filter with which sinfo lists no partition."""
 NON_TRAINING_FIELDS = ("is_routed", "is_training", "has_cpus_per_gpu")
 """The parts of a request that are not keys of `training.submission.Resources`."""
 CLUSTER_RESOURCES = ("cluster", "clusters", "slurm_cluster")
@@ -70,11 +72,48 @@ def as_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> Job
     return replace(request, account="") if settings.get("no_account") else request
 
 
-def trial_arguments(
-    resources: Mapping[str, Any], settings: Mapping[str, Any], partition: str
-) -> tuple[str, ...]:
-    """Return the arguments of sbatch with which a job will be submitted to a partition, or to none."""
-    request = replace(as_request(resources, settings), partition=partition, is_routed=False)
+def request_of_rule(
+    chooser: Chooser,
+    rule: str,
+    defaults: Mapping[str, Any],
+    own: Mapping[str, Any],
+    settings: Mapping[str, Any],
+) -> JobRequest:
+    """Return the request of a rule with these resources, and with SLURM's choice for what they leave open.
+
+    The `GPU_RULES` leave a default partition that has no GPUs. Unless they ask for a GPU explicitly, they do
+    without one where SLURM gives them none.
+    """
+    given = resources_of_rule(rule, defaults, own)
+    stated = replace(as_request({"_cores": 1} | given, settings), minutes=0)  # that follows from the choice
+    if rule not in GPU_RULES or str(given.get("gpu")) == "0":
+        return chooser.complete(stated)
+    request = replace(stated, gpus=stated.gpus or 1)
+    partitions = chooser.site.partitions_of(request)
+    if partitions and not any(partition.has_gpus for partition in partitions):
+        moved = chooser.complete(replace(request, partition=""))
+        may_move = "slurm_partition" not in own and moved.partition and chooser.accepts(moved)
+        return moved if may_move else chooser.complete(stated)
+    choice = chooser.complete(request)
+    if request.partition or request.gpu_model or not chooser.site.partitions:
+        return choice
+    is_refused = not choice.partition or chooser.trials.verdict(choice).outcome == "refused"
+    return chooser.complete(stated) if is_refused else choice
+
+
+def worker_cores(chooser: Chooser, request: JobRequest) -> int:
+    """Return the cores of a worker: those that its node has for a GPU, a whole node, or the usual number."""
+    if request.gpus:
+        return min(chooser.cores(request) or DEFAULT_CORES, MAX_GPU_THREADS)
+    return (chooser.site.gives_whole_nodes(request) and chooser.cores(request)) or DEFAULT_CORES
+
+
+def trial_arguments(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the arguments of sbatch with which a job will be submitted.
+
+    Raises LaunchError if the plugin refuses the job; at its submission, Snakemake might wait forever.
+    """
+    request = as_request(resources, settings)
     if request.is_training:
         return request.arguments()
 
@@ -92,11 +131,13 @@ def trial_arguments(
         "slurm_logfile": os.devnull,
         "workdir": "",
         "account": request.account and shlex.quote(f"--account={request.account}"),
-        "partition": partition and shlex.quote(f"--partition={partition}"),
+        "partition": request.partition and shlex.quote(f"--partition={request.partition}"),
     }
     options = {name: settings.get(name) for name in ("requeue", "no_requeue", "qos", "reservation")}
     excluded = commands.parse_names(request.exclude)
-    with _plugin_errors():
+    # The plugin accepts a type of GPU such as a100-80gb, or a number, only in `slurm_extra`.
+    option = f"\"'--gpus-per-node={request.gpu_model}:{request.gpus}'\""
+    with _plugin_errors(f"; request the GPU with `slurm_extra: {option}` alone" if request.gpu_model else ""):
         validate_slurm_extra(job)
         command = get_submit_command(job, parameters, SimpleNamespace(**options), excluded)
         return tuple(split_options(command + set_gres_string(job))[1:])
@@ -132,43 +173,20 @@ def is_training(resources: Mapping[str, Any]) -> bool:
     return resources.get("launcher") == "submitit"
 
 
-def hide_default_partition() -> None:
-    """Let jobs name no partition: the plugin adds the default one only if sinfo lists it."""
-    os.environ["SINFO_PARTITION"] = NO_PARTITION_FILTER
-
-
-def imposed_partition() -> str:
-    """Return the partition that the plugin adds nevertheless, where a wrapper of sinfo ignores filters."""
-    listed = commands.output("sinfo", f"--partition={NO_PARTITION_FILTER}", "-o", "%P") or ""
-    # sinfo marks the default partition with an asterisk.
-    return next((name.partition("*")[0] for name in listed.split() if "*" in name), "")
-
-
-def require_accepted_by_plugin(resources: Any) -> None:
-    """Run the checks that Snakemake's plugin makes before it submits a job with these resources.
-
-    If they fail for a group, the plugin (2.8) reports nothing, and Snakemake waits forever.
-    """
-    from snakemake_executor_plugin_slurm.utils import set_gres_string
-    from snakemake_executor_plugin_slurm.validation import validate_slurm_extra
+@cache
+def require_account(names: str) -> None:
+    """Check some accounts as the plugin will before it submits a job."""
+    from snakemake_executor_plugin_slurm.accounts import validate_account
 
     with _plugin_errors():
-        for check in (validate_slurm_extra, set_gres_string):
-            check(SimpleNamespace(resources=resources))
-        for account in str(resources.get("slurm_account", "")).replace(",", " ").split():
-            _require_account(account)
+        for account in names.replace(",", " ").split():
+            validate_account(account, logger)
 
 
 @contextmanager
-def _plugin_errors() -> Iterator[None]:
+def _plugin_errors(advice: str = "") -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        raise LaunchError(f"the jobs cannot be submitted: {' '.join(str(error).split())}") from None
-
-
-@cache
-def _require_account(account: str) -> None:
-    from snakemake_executor_plugin_slurm.accounts import validate_account
-
-    validate_account(account, logger)
+        words = " ".join(str(error).split()).rstrip(".")
+        raise LaunchError(f"the jobs cannot be submitted: {words}{advice}") from None

@@ -1,9 +1,11 @@
 """What the jobs of a run request from a cluster: their time, their memory and their GPUs."""
 
 import math
+import os
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -16,8 +18,8 @@ from emdiffuse.project.estimation.workload import DEFAULT_CORES
 from emdiffuse.project.rules import GPU_RULES, RULES, WORKER_RULES
 from emdiffuse.project.running.cluster import sbatch
 from emdiffuse.project.running.cluster.destinations import JobDestinations
-from emdiffuse.project.running.cluster.gpus import gpu_count, gpu_model, respelled_gpus, without_gpus
-from emdiffuse.project.running.invocation import DEFAULTS_SECTION, THREADS_SECTION, parse_minutes
+from emdiffuse.project.running.cluster.gpus import resources_of_rule
+from emdiffuse.project.running.invocation import parse_minutes
 from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.restoration.planning.footprint import DRIVER_MB
@@ -29,8 +31,6 @@ from emdiffuse.writers import VolumeFormat
 
 UNSCHEDULED_MB = 1
 """The memory that SLURM reports for the nodes of a site that does not schedule it."""
-USABLE_MEMORY_FRACTION = 0.9
-"""The part of a node's memory that a job can count on, as sites reserve some for the system."""
 RESOURCE_PATTERNS = {
     "launcher": ("local|submitit", "local or submitit"),
     "requeues": (r"\d+", "a whole number"),
@@ -57,78 +57,70 @@ class Scheduling:
 
         def measure() -> dict[str, Any]:
             fields = workload.measure_workload(run.config, run.folder, lambda name: run.raw[name].paths)
-            has_gpu = self.destinations.stated_request("restore", gpus=submits * self.gpus["restore"]).gpus
+            has_gpu = self.destinations.stated_request("restore", submits * self.gpus["restore"]).gpus
             given = {rule: self.invocation.set_threads.get(run.name_of(rule), "") for rule in RULES}
             threads = {rule: int(text) for rule, text in given.items() if text.isdecimal()}
-            offered = self.destinations.cores_per_gpu("restore") if submits else 1
-            gpu_cores = threads.get("restore", offered) if has_gpu else 0
-            nodes = {rule: self.destinations.whole_node(rule) for rule in WORKER_RULES}
-            node_cores = {rule: threads.get(rule, node["cpu"]) for rule, node in nodes.items() if node}
-            cores = gpu_cores or threads.get("restore") or node_cores.get("restore", DEFAULT_CORES)
+            cores = {rule: threads.get(rule) or self.destinations.worker_cores(rule) for rule in WORKER_RULES}
+            gpu_cores = cores["restore"] if submits else threads.get("restore", 1)
+            restoring = replace(self.destinations.request("restore"), cpus=cores["restore"])
+            allowed = self.destinations.chooser("restore").site.concurrent_jobs(restoring)
             return fields | {
-                "node_cores": node_cores,
-                "gpu_cores": gpu_cores,
+                "node_cores": {
+                    rule: cores[rule] for rule in cores if self.destinations.has_whole_nodes(rule)
+                },
+                "gpu_cores": gpu_cores if has_gpu else 0,
                 "on_cluster": submits,
                 "export_cores": self._export_cores(),
                 "set_threads": threads,
-                "max_jobs": self._max_restoring_jobs(cores, has_gpu),
+                "max_jobs": min(self.invocation.max_jobs or workload.MAX_HELPERS, allowed or sys.maxsize),
             }
 
         return workload.Workload(run.config.datasets, limits=self.limits, **self._frozen("workload", measure))
-
-    def _max_restoring_jobs(self, cores: int, gpus: int) -> int:
-        """Return how many workers with so many cores and GPUs the profile and the site allow at a time."""
-        stated = self._rule_setting("restore", "mem_mb")
-        megabytes = int(stated) if stated.isdecimal() else RULES["restore"].megabytes
-        allowed = self.destinations.concurrent_jobs("restore", cpus=cores, gpus=gpus, memory_mb=megabytes)
-        return min(self.invocation.max_jobs or workload.MAX_HELPERS, allowed or sys.maxsize)
 
     def _export_cores(self) -> int:
         """Return the cores of a long export. On one machine, Snakemake lowers them to those that it has."""
         format = self.run.config.export
         if not (format and VolumeFormat(format).is_written_in_bands):
             return DEFAULT_CORES
-        offered = self.destinations.max_cores("export_result") if self.invocation.submits else sys.maxsize
-        return min(offered, workload.MAX_EXPORT_THREADS)
+        if not self.invocation.submits:
+            return workload.MAX_EXPORT_THREADS
+        offered = self.destinations.chooser("export_result").cores(self.destinations.request("export_result"))
+        return min(offered or DEFAULT_CORES, workload.MAX_EXPORT_THREADS)
+
+    @cached_property
+    def gpu_rules(self) -> tuple[str, ...]:
+        """The rules that declare a GPU. On a workstation, all that use one count against its limit `gpu`."""
+        if self.invocation.may_submit or "gpu" not in self.invocation.limits:
+            return GPU_RULES
+        config = self.run.config
+        uses_network = {
+            "check": True,
+            "register": any(dataset.pairs for dataset in config.datasets.values()),
+            "decide": any(config.compares_models(item) for item in config.restorations),
+        }
+        return *GPU_RULES, *filter(uses_network.get, uses_network)
 
     @cached_property
     def gpus(self) -> dict[str, int]:
-        """The GPUs that rules declare: one, unless the partition has none or the profile uses `gres`.
-
-        A rule that names a type of GPU always asks for it, so that its trial says if there is none.
-        """
+        """The GPUs that they declare: one, unless the site has none for them or the profile uses `gres`."""
 
         def count(rule: str) -> int:
-            request = self.destinations.stated_request(rule)
-            if request.has_gpu_option:
-                return 0
-            return int(bool(request.gpu_model) or not self.destinations.lacks_gpus(rule))
+            request = self.destinations.request(rule)
+            return int(not request.has_gpu_option and bool(request.gpus or request.gpu_model))
 
-        return dict(self._frozen("gpus", lambda: {rule: count(rule) for rule in GPU_RULES}))
+        counts = self._frozen("gpus", lambda: {rule: count(rule) for rule in GPU_RULES})
+        return {rule: counts.get(rule, 1) for rule in self.gpu_rules}
 
-    def respell_gpus(self) -> None:
-        """Let each rule request its GPUs in one way that SLURM and Snakemake's plugin accept."""
-        for rule, name in self.run.rules.items():
-            if changes := self.gpu_changes(rule):
-                self.invocation.change_resources(name, changes)
+    @cached_property
+    def site_lists_gpus(self) -> bool:
+        """Whether SLURM hands out the GPUs. If not, the `GPU_RULES` take any that their node has."""
+        return bool(self._frozen("lists GPUs", lambda: self.destinations.chooser("restore").site.has_gpus))
 
-    def gpu_changes(self, rule: str) -> dict[str, Any]:
-        """Return the changes to the resources of a rule that this takes; None removes one."""
-        written = self.invocation.resources(self.run.name_of(rule))
-        if not (gpu_model(written) or gpu_count(written | {"gpu": "0"})):
-            return {}  # `gpu` alone is always accepted
-        given = {"gpu": str(int(rule in GPU_RULES))} | self._resources(rule)
-        not_inherited = {
-            name: given.get(name)
-            for name in without_gpus(written).keys() - {"gpu"}
-            if given.get(name) != written[name]
-        }
-        return not_inherited | respelled_gpus(given)
-
-    @property
-    def submits_training(self) -> bool:
-        """Whether the rule `train` only submits the training, and follows it."""
-        return any(given.get("launcher") == "submitit" for given in self.invocation.set_resources.values())
+    def hide_foreign_gpus(self, rules: Iterable[str]) -> None:
+        """Keep the jobs of some rules off the node's GPUs, if this SLURM job was given none."""
+        has_none = "SLURM_JOB_ID" in os.environ and "SLURM_JOB_GPUS" not in os.environ
+        if has_none and (self.site_lists_gpus or set(rules).isdisjoint(GPU_RULES)):
+            os.environ["CUDA_VISIBLE_DEVICES"] = ""
 
     def memory(self, rule: str, wildcards: Mapping[str, str], attempt: int, as_given: bool = False) -> int:
         """Return the memory of a job, or `as_given` that which the profile sets for its rule, if any.
@@ -177,14 +169,9 @@ class Scheduling:
                 needed * attempt, self.workload.gpu_cores if planned else 1
             )
             return max(least, min(wanted, largest or sys.maxsize))
-        if rule in WORKER_RULES and (node := self.destinations.whole_node(rule)):
-            wanted = needed * attempt * math.ceil(node["cpu"] / DEFAULT_CORES)  # for all its threads
-            return max(needed, min(wanted, int(USABLE_MEMORY_FRACTION * node["mem"])))
+        if rule in WORKER_RULES and self.destinations.has_whole_nodes(rule):  # for all its threads
+            attempt *= math.ceil(self.destinations.worker_cores(rule) / DEFAULT_CORES)
         return max(needed, min(needed * attempt, largest or sys.maxsize))
-
-    def threads(self, name: str, default: int | Callable[..., int]) -> Any:
-        """Return the threads that a rule declares: those of the profile, if Snakemake has dropped them."""
-        return self.invocation.declared(THREADS_SECTION).get(name, default)
 
     def resources(self, rule: str, name: str, planned: Mapping[str, Any]) -> dict[str, Any]:
         """Return the resources that a rule declares: our `planned` ones, and those of the site and profile.
@@ -197,14 +184,18 @@ class Scheduling:
             needed = int(given) if given.isdecimal() else planned["mem_mb"](wildcards, attempt)
             return self.memory_per_core(rule, needed, threads)
 
-        resources = {
-            **self.invocation.declared(DEFAULTS_SECTION),
-            **planned,
-            **self.destinations.automatic_resources(rule),
-        }
+        resources = {**planned, **self.destinations.automatic_resources(rule)}
+        defaults = self.invocation.default_resources
+        if rule in self.gpu_rules and "gpu" not in defaults:
+            resources["gpu"] = lambda wildcards: self.gpus[rule]
+        # Take back the defaults for GPUs that are not meant for this rule; None removes a resource.
+        given = resources_of_rule(rule, defaults, self.invocation.set_resources.get(name, {}))
+        for key in defaults.keys() & {"gpu_model", "gres", "slurm_extra"}:
+            if given.get(key) != defaults[key]:
+                resources[key] = given.get(key) or (lambda wildcards: None)
         if self.default_memory_per_core:
             resources["mem_mb_per_cpu"] = per_core
-        return resources | self.invocation.declared(name)
+        return resources
 
     def training_request(self, resources: Mapping[str, Any], threads: int) -> dict[str, Any]:
         """Return what a submitted training job requests, given the resources of its rule."""
@@ -263,7 +254,7 @@ class Scheduling:
             )
         for rule, number in examples.items():
             if self.invocation.uses_slurm:
-                sbatch.require_accepted_by_plugin(self.run.planned[number].resources())
+                sbatch.require_account(str(self.run.planned[number].resources().get("slurm_account") or ""))
             minutes = self._rule_setting(rule, "runtime")
             limit = self.time_limit(rule)
             if rule != "train" and minutes.isdecimal() and limit and int(minutes) > limit:
@@ -311,7 +302,7 @@ class Scheduling:
 
     def is_local(self, rule: str) -> bool:
         """Return whether the user's Snakefile lists a rule under ``localrules``."""
-        return any(rule in name for name in self._local_rules)  # the user may have renamed it
+        return self.run.name_of(rule) in self._local_rules
 
     def _resources(self, rule: str) -> dict[str, str]:
         return self.destinations.given(rule)

@@ -23,7 +23,6 @@ from snakemake.logging import logger
 from emdiffuse.config import layout
 from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.cluster.destinations import JobDestinations
-from emdiffuse.project.running.cluster.sbatch import hide_default_partition
 from emdiffuse.project.running.invocation import Invocation, once_per_workflow
 from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.runtime.slurm import commands
@@ -73,7 +72,7 @@ class QueueWatch:
         """Watch the jobs of a run, which is about to start."""
         self._destinations.append(destinations)
         if destinations.site_routes_jobs():
-            hide_default_partition()
+            os.environ["SINFO_PARTITION"] = "left-to-the-site"  # the plugin adds a default that sinfo lists
         self._clusters |= destinations.clusters()
         if len(self._destinations) > 1:
             return  # the rest is set up once, for the first run

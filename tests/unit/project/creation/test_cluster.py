@@ -14,8 +14,8 @@ def test_partitions_are_asked_for_until_the_answer_names_one(monkeypatch):
     answer(monkeypatch, {"sinfo": CPUS + GPUS})
     answers = ["nowhere", " long ", "gpu"]
     found = complete_cluster(ClusterSettings(), lambda question, default: answers.pop(0))
-    assert (found.partition, found.minutes) == ("long", 8 * 60)
-    assert (found.gpu_partition, found.gpu_minutes, found.cores_per_gpu) == ("gpu", 60, 24 / 4)
+    assert found.partition == "long"
+    assert (found.gpu_partition, found.cores_per_gpu) == ("gpu", 24 / 4)
 
 
 def test_given_partition_silences_the_questions(monkeypatch, caplog):
@@ -29,7 +29,7 @@ def test_given_partition_silences_the_questions(monkeypatch, caplog):
 
 def test_only_partition_is_taken_without_a_question(monkeypatch, caplog):
     answer(monkeypatch, {"sinfo": CPUS.splitlines()[0]})
-    assert complete_cluster(ClusterSettings(), pytest.fail) == ClusterSettings("cpu", gpu=False, minutes=240)
+    assert complete_cluster(ClusterSettings(), pytest.fail) == ClusterSettings("cpu", gpu=False)
     assert "no partition with GPUs" not in caplog.text
 
 
@@ -38,8 +38,8 @@ def test_partition_is_an_error_only_if_slurm_refuses_it(monkeypatch, caplog):
     complete_cluster(ClusterSettings("typo"), None)
     assert "--partition" in caplog.text
 
-    answer(monkeypatch, {"sinfo": CPUS, "sbatch": lambda line: (1, "sbatch: error: invalid partition")})
-    with pytest.raises(ConfigError, match=r"^--partition: .*use cpu"):
+    answer(monkeypatch, {"sinfo": CPUS, "sbatch": lambda line: (int("typo" in line), "invalid partition")})
+    with pytest.raises(ConfigError, match=r"\(invalid partition\); set --partition to cpu or long$"):
         complete_cluster(ClusterSettings("typo"), None)
 
 

@@ -157,13 +157,6 @@ def test_numbered_images_of_different_fields_become_a_sheet(step, datasets, spec
     assert len(read_config(tmp_path / "config.yaml").datasets) == datasets
 
 
-def test_profile_records_the_time_limits_of_the_partitions():
-    profile = yaml.safe_load(slurm_profile(ClusterSettings("cpu", "gpu", minutes=30, gpu_minutes=240)))
-    default, rules = profile["default-resources"], profile["set-resources"]
-    assert (default["time_limit"], default["runtime"]) == (30, 30)
-    assert (rules["restore"]["time_limit"], rules["train"]["time_limit"]) == (240, 240)
-
-
 def test_profiles_of_the_repository_are_those_that_init_writes():
     assert (ROOT / "profiles/local/profile.yaml").read_text() == local_profile(2, 0)
     assert (ROOT / "profiles/slurm/profile.yaml").read_text() == slurm_profile(ClusterSettings())

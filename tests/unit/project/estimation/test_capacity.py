@@ -51,7 +51,7 @@ def test_site_without_gpus_restores_with_all_its_jobs(cluster, partitions, expec
 
 
 def test_small_partition_limits_the_workers(monkeypatch):
-    answer(monkeypatch, {"sinfo --all": CPU, "show partition": "PartitionName=cpu Default=YES TotalCPUs=64"})
+    answer(monkeypatch, {"sinfo --all": CPU, "show partition": "PartitionName=cpu Default=YES TotalNodes=1"})
     write_profiles(slurm_profile(ClusterSettings("cpu", gpu=False)))
     assert read_capacity(SLURM).workers == 64 // 2
 

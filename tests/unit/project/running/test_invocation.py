@@ -5,7 +5,6 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-import yaml
 from snakemake_interface_executor_plugins.settings import ExecMode
 
 from emdiffuse.project.running.invocation import Invocation
@@ -107,26 +106,6 @@ def test_values_that_a_parent_workflow_has_changed_are_not_those_of_the_files(wo
     assert not process.has_loaded({"a": {"b": 1, "c": 2}, "d": 4})
 
 
-def test_option_overrides_only_those_values_of_the_profile_that_it_names(workflow):
-    Path("Snakefile").touch()
-    Path("site").mkdir()
-    profile = {"set-resources": {"train": {"gpu": 2, "qos": "long"}}, "default-resources": {"disk_mb": 2}}
-    profile["resources"] = {"gpu": 3, "disk_mb": 5}
-    Path("site/config.yaml").write_text(yaml.safe_dump(profile), encoding="utf-8")
-    type_options("--profile", "site", "--set-resources", "train:gpu=4")
-    workflow.resource_settings.nodes = 5
-    workflow.resource_settings.overwrite_resources = {"train": {"gpu": 4}}  # Snakemake drops the others
-    process = Invocation(workflow)
-    assert process.set_resources == {"train": {"gpu": "4", "qos": "long"}}
-    assert process.declared("train")["gpu"] == 2  # for the rule itself, which the option then overrides
-    assert [file.resolve() for file in process.profile_files] == [Path("site/config.yaml").resolve()]
-    assert process.declared("train")["qos"](None, input=[], attempt=1, async_run=None) == "long"
-    limits = workflow.resource_settings.resources = {"disk_mb": 7}  # as after --resources
-    workflow.register_resource = limits.__setitem__
-    process.restore_profile_limits()
-    assert limits == {"disk_mb": 7, "gpu": 3}
-
-
 def test_dry_run_takes_the_settings_of_slurm_from_its_command_line(workflow):
     workflow.resource_settings.nodes = 5
     type_options("--slurm-qos", "long")
@@ -134,19 +113,6 @@ def test_dry_run_takes_the_settings_of_slurm_from_its_command_line(workflow):
     workflow.executor_plugin = plugin("slurm")
     workflow.executor_settings = SimpleNamespace(qos="short")
     assert Invocation(workflow).slurm_settings == {"qos": "short"}
-
-
-@pytest.mark.parametrize(
-    ("typed", "words"),
-    [("--profile", "train:qos=gpu"), ("--set-resources", "plan:qos=long train:gpu=4 train:qos=gpu")],
-)
-def test_suggested_option_repeats_what_the_user_has_typed(workflow, typed, words):
-    sys.argv.append(typed)
-    workflow.resource_settings.overwrite_resources = {
-        "plan": {"qos": "long"},
-        "train": {"gpu": 4, "qos": "a"},
-    }
-    assert Invocation(workflow).set_resources_option({"train": {"qos": "gpu"}}) == f"--set-resources {words}"
 
 
 @pytest.mark.parametrize(

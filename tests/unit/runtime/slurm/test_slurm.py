@@ -1,7 +1,7 @@
-"""What a user may do on a cluster, read from the output of SLURM 22.05 and of later versions."""
+"""The choices at a cluster, from SLURM's verdicts and from the output of its versions 22.05 and later."""
 
 import os
-from dataclasses import replace
+import re
 
 import pytest
 from hypothesis import given, settings
@@ -9,12 +9,11 @@ from hypothesis import strategies as st
 from slurm_answers import answer
 
 from emdiffuse.project.creation.cluster import ClusterSettings, complete_cluster
-from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.slurm import choice, commands, jobs, site, watch
-from emdiffuse.runtime.slurm.obstacles import concurrent_jobs, find_obstacle, granted_accesses, whole_node
+from emdiffuse.runtime.slurm import commands, jobs, site, watch
+from emdiffuse.runtime.slurm.choice import Chooser
 from emdiffuse.runtime.slurm.requests import JobRequest
 from emdiffuse.runtime.slurm.site import query_site
-from emdiffuse.runtime.slurm.trials import TrialSubmitter, parse_verdict
+from emdiffuse.runtime.slurm.trials import parse_verdict
 
 quick = settings(max_examples=40)
 NAMES = st.sampled_from(["a100", "h100_nvl", "rtx-2080ti", "a100_3g.20gb", "t4"])
@@ -48,8 +47,16 @@ LAB = {"Cluster": "hpc", "Account": "lab", "DefaultAccount": "lab", "QOS": "gpu,
 ASSOCIATIONS = [LAB, LAB | {"Account": "grant"}, LAB | {"Cluster": "annex", "Account": "physics"}]
 
 
-def completed(found, request):
-    return choice.complete_request(found, request, TrialSubmitter())
+def refusing(pattern, words="sbatch: error: no"):
+    """Return an sbatch that refuses the jobs whose options match a pattern."""
+    return lambda line: (1, words) if re.search(pattern, line) else (0, "")
+
+
+def refusing_above(option, most):
+    def sbatch(line):
+        return (1, "too much") if int(re.search(rf"--{option}=(\d+)", line)[1]) > most else (0, "")
+
+    return sbatch
 
 
 def table(columns, rows):
@@ -58,10 +65,10 @@ def table(columns, rows):
 
 @pytest.fixture
 def university(monkeypatch):
-    """A function that simulates a cluster with accounting, and returns what its user finds."""
+    """A function that simulates a cluster with accounting, and returns its chooser."""
     monkeypatch.setattr(site, "user_groups", lambda: frozenset(["users"]))
 
-    def simulate(version="22.05", qualities=QUALITIES, associations=ASSOCIATIONS, sbatch="", parents=""):
+    def simulate(version="22.05", qualities=QUALITIES, associations=ASSOCIATIONS, sbatch="", checks="NO"):
         listed, records = "CLUSTER: hpc\n", ""
         for name, (gres, access, qos) in PARTITIONS.items():
             label = "main*" if name == "main" else name
@@ -74,163 +81,100 @@ def university(monkeypatch):
             "show config": "Configuration data as of 2026-01-01T00:00:00\n"
             "AccountingStorageEnforce = associations,limits,qos,safe\n"
             "AccountingStorageType   = accounting_storage/slurmdbd\nClusterName             = hpc\n"
-            f"JobSubmitPlugins        = (null)\nSLURM_VERSION           = {version}.1\n",
-            "show user": table(site.ASSOCIATION_COLUMNS, associations),
+            f"JobSubmitPlugins        = (null)\nEnforcePartLimits       = {checks}\n",
+            "show user": table(site.ACCOUNT_COLUMNS, associations),
             "show qos": table(site.QOS_COLUMNS, qualities),
-            "show assoc": parents,
         }
         answer(monkeypatch, answers)
-        return query_site()
+        return Chooser(query_site())
 
     return simulate
 
 
 @pytest.mark.parametrize("version", RECORDS)
-def test_the_obvious_choice_is_made(university, version):
-    found = university(version, parents="lab|root\nlab|\ngrant|root\n")
-    assert completed(found, JobRequest()) == JobRequest("main", "lab")
-    with_gpu = completed(found, JobRequest(gpus=1))
-    assert with_gpu == JobRequest("accel", "lab", "gpu", gpus=1)
-    (access,) = granted_accesses(found, with_gpu)
-    assert (access.minutes, access.max_per_node("gres/gpu"), access.total("queued")) == (240, 2, 5)
-    assert find_obstacle(found, with_gpu) is None
+def test_partitions_that_list_others_are_passed_over_although_slurm_accepts_them(university, version):
+    chooser = university(version)
+    assert chooser.complete(JobRequest()) == JobRequest("main", "lab")
+    assert chooser.complete(JobRequest(gpus=1)) == JobRequest("accel", "lab", "gpu", gpus=1)
+    assert chooser.complete(JobRequest("bigmem")).account == "grant"
+    assert "set P to main" in chooser.doubt(JobRequest("theirs"), {"partition": "P"})
+    assert not chooser.doubt(JobRequest("theirs,main"), {"partition": "P"})
+
+
+def test_slurm_that_checks_these_lists_is_the_only_judge(university):
+    """It may admit an account through its parent."""
+    chooser = university(sbatch=refusing("accel|staff|course"), checks="ALL")
+    assert chooser.complete(JobRequest(gpus=1)).partition == "theirs"
 
 
 @pytest.mark.parametrize(
-    ("request_", "key", "values"),
+    ("refused", "choice"),
     [
-        (JobRequest("cpu"), "partition", "main"),
-        (JobRequest("main,cpu"), "partition", "main"),
-        (JobRequest("gpu", gpus=1), "partition", "accel"),
-        (JobRequest("theirs", gpus=1), "partition", "accel"),
-        (JobRequest("staff", gpus=1), "partition", "accel"),
-        (JobRequest("course", gpus=1), "partition", "accel"),
-        (JobRequest("main", gpus=1), "partition", "accel"),
-        (JobRequest("accel", qos="gpu"), "partition", "main"),
-        (JobRequest("main", "physics"), "account", "grant or lab"),
-        (JobRequest("bigmem"), "account", "grant"),
-        (JobRequest("main", qos="long"), "qos", "gpu or normal"),
-        (JobRequest("accel", gpus=1), "qos", "gpu"),
-        (JobRequest("accel", qos="gpu", gpus=1, gpu_model="h100"), "gpu_model", "a100"),
-        (JobRequest("accel", qos="gpu", gpus=3), "gpus", "at most 2"),
-        (JobRequest("accel", qos="gpu", gpus=2, nodes=2), "gpus", "at most 1"),
-        (JobRequest("accel", qos="gpu", gpus=1, cpus=9), "cores", "at most 8"),
-        (JobRequest("accel", qos="gpu", gpus=1, memory_mb=40000), "megabytes", "at most 32768"),
-        (JobRequest("main", constraint="amd|[arm*2]"), "constraint", "avx2 or intel"),
-        (JobRequest("main", minutes=3000), "minutes", "at most 2880"),
-        (JobRequest("main", nodes=5), "nodes", "at most 4"),
-        (JobRequest("main", cpus=17), "cores", "at most 16"),
+        ("account=lab", JobRequest("main", "grant")),
+        ("^(?!.*qos=gpu)", JobRequest("main", "lab", "gpu")),
+        ("partition=main", JobRequest("accel", "lab", "gpu")),
+        ("sbatch", JobRequest("main", "lab")),
     ],
 )
-def test_obstacle_names_what_to_change_and_the_values_that_work(university, request_, key, values):
-    obstacle = find_obstacle(university(), request_)
-    assert (obstacle.key, obstacle.values) == (key, values)
+def test_first_combination_that_slurm_accepts_is_taken(university, refused, choice):
+    assert university(sbatch=refusing(refused)).complete(JobRequest()) == choice
 
 
-def test_constraint_with_a_known_feature_is_left_to_slurm(university):
-    assert find_obstacle(university(), JobRequest("main", constraint="amd|intel")) is None
-
-
-def test_partition_that_is_down_for_a_while_is_still_chosen(university, monkeypatch):
-    monkeypatch.setitem(RECORDS, "22.05", RECORDS["22.05"].replace("State=UP", "State=DOWN"))
-    assert completed(university(), JobRequest(gpus=1)).partition == "accel"
-
-
-def test_one_working_partition_of_several_is_enough(university):
-    assert find_obstacle(university(), JobRequest("theirs,main")) is None
-
-
-@pytest.mark.parametrize("names", ["accel,main", "main,accel"])
-def test_one_large_enough_partition_of_several_is_enough(university, names):
-    found = university(qualities=[{"Name": "accel", "MaxTRES": "cpu=8"}])
-    assert find_obstacle(found, JobRequest(names, qos="gpu", cpus=16)) is None
-    assert find_obstacle(found, JobRequest(names, qos="gpu", cpus=17)).key == "cores"
-
-
-def test_percentages_are_not_read_as_amounts(university):
-    quality = {
-        "Name": "normal",
-        "Flags": "Relative",
-        "MaxTRESPerUser": "cpu=5,mem=25M",
-        "MaxWall": "01:00:00",
-    }
-    (access,) = granted_accesses(university(qualities=[quality]), JobRequest("main"))
-    assert (access.max_per_node("cpu"), access.max_per_node("mem"), access.minutes) == (16, 64000, 60)
-
-
-@pytest.mark.parametrize(("flags", "nodes"), [("", 1), ("PartitionMaxNodes", 3)])
-def test_qos_may_lift_the_partitions_limit_on_nodes(university, monkeypatch, flags, nodes):
-    monkeypatch.setitem(RECORDS, "22.05", RECORDS["22.05"].replace("MaxNodes=UNLIMITED", "MaxNodes=1"))
-    found = university(qualities=[{"Name": "normal", "Flags": flags, "MaxTRES": "node=3"}])
-    assert granted_accesses(found, JobRequest("main"))[0].max_nodes == nodes
-
-
-def test_qos_is_left_to_a_script_that_forbids_naming_it(university):
-    found = university(sbatch=lambda line: (int("--qos" in line), "the site sets the QOS"))
-    assert completed(found, JobRequest(gpus=1)) == JobRequest("accel", "lab", gpus=1)
+def test_full_queue_changes_no_account_but_a_closed_account_gives_way(university):
+    full = refusing("account=lab", "AssocMaxSubmitJobLimit")
+    assert university(sbatch=full).complete(JobRequest()).account == "lab"
+    closed = [LAB | {"MaxSubmitJobs": "0"}, LAB | {"Account": "grant"}]
+    assert university(sbatch=full, associations=closed).complete(JobRequest()).account == "grant"
 
 
 @pytest.mark.parametrize(
-    ("flags", "job_limit", "partition_limit", "minutes"),
+    ("request_", "sbatch", "advice"),
     [
-        ("", "10:00:00", "04:00:00", 240),
-        ("", "01:00:00", "04:00:00", 240),
-        ("OverPartQOS", "10:00:00", "04:00:00", 600),
-        ("", "10:00:00", "", 600),
-        ("", "", "", 30),
-        ("", "10-00:00:00", "", 7 * 1440),
-        ("DenyOnLimit,PartitionTimeLimit", "10-00:00:00", "", 10 * 1440),
+        (JobRequest("cpu"), refusing("=cpu"), "set partition to main"),
+        (JobRequest("main", "physics"), refusing("physics"), "set account to lab or grant"),
+        (JobRequest("main", qos="long"), refusing("long"), "set qos to normal or gpu"),
+        (JobRequest("main", constraint="amd"), refusing("amd"), "remove constraint"),
+        (JobRequest("main", cpus=17), refusing_above("cpus-per-task", 12), "set cpus to at most 12"),
+        (JobRequest("main", minutes=900), refusing_above("time", 600), "set minutes to at most 600"),
+        (JobRequest("main", cpus=17), refusing("sbatch"), ""),
     ],
 )
-def test_time_limits_take_precedence_as_documented(university, flags, job_limit, partition_limit, minutes):
-    qualities = [
-        {"Name": "gpu", "Flags": flags, "MaxWall": job_limit},
-        {"Name": "accel", "MaxWall": partition_limit},
-    ]
-    found = university(qualities=qualities, associations=[LAB | {"MaxWall": "00:30:00"}])
-    assert [access.minutes for access in found.accesses("accel")] == [minutes]
+def test_advice_is_what_slurm_then_accepts(university, request_, sbatch, advice):
+    settings = {key: key for key in ("partition", "account", "qos", "constraint", "cpus", "minutes")}
+    assert university(sbatch=sbatch).advice(request_, settings) == advice
 
 
-def test_closed_default_account_gives_way_to_the_only_other(university):
-    found = university(
-        associations=[LAB | {"QOS": "normal", "MaxSubmitJobs": "0"}, LAB | {"Account": "grant"}]
-    )
-    assert completed(found, JobRequest()).account == "grant"
+@pytest.mark.parametrize(
+    ("job_limit", "partition_limit", "minutes"),
+    [("10:00:00", "04:00:00", 240), ("10:00:00", "", 600), ("", "", 30), ("10-00:00:00", "", 7 * 1440)],
+)
+def test_stated_time_limit_is_kept_although_slurm_accepts_more(
+    university, job_limit, partition_limit, minutes
+):
+    qualities = [{"Name": "gpu", "MaxWall": job_limit}, {"Name": "accel", "MaxWall": partition_limit}]
+    chooser = university(qualities=qualities, associations=[LAB | {"MaxWall": "00:30:00"}])
+    assert chooser.time_limit(JobRequest("accel", qos="gpu")) == minutes
 
 
-def test_association_for_one_partition_opens_no_other(university):
-    found = university(associations=[LAB | {"Partition": "accel"}])
-    assert {access.partition.name for access in found.accesses()} == {"accel"}
+@pytest.mark.parametrize("minutes", [1, 2, 239, 240, 1441])
+def test_time_limit_that_nothing_states_is_learned_by_trials(university, minutes):
+    chooser = university(qualities=[], sbatch=refusing_above("time", minutes))
+    assert chooser.time_limit(JobRequest("main")) == minutes
 
 
-@pytest.mark.parametrize(("version", "is_open"), [("22.05", False), ("25.11", True)])
-def test_later_versions_admit_the_accounts_below_an_allowed_one(university, version, is_open):
-    found = university(version, parents="lab|biology\nbiology|root\ngrant|root\n")
-    assert bool(found.accesses("bigmem", "lab")) == is_open
+def test_cores_are_those_that_the_node_and_the_qos_allow_and_percentages_are_no_amounts(university):
+    assert university(sbatch=refusing_above("cpus-per-task", 14)).cores(JobRequest("main")) == 14
+    assert university().cores(JobRequest("accel")) == 8
+    assert "set C to at most 8" in university().doubt(JobRequest("accel", qos="gpu", cpus=9), {"cpus": "C"})
+    relative = {"Name": "normal", "Flags": "Relative", "MaxTRESPerUser": "cpu=5,mem=25M"}
+    assert university(qualities=[relative]).cores(JobRequest("main")) == 16
 
 
-def test_hidden_parent_accounts_refuse_nothing_and_are_the_last_choice(university):
-    found = university("25.11")
-    assert find_obstacle(found, JobRequest("theirs", gpus=1)) is None
-    assert completed(found, JobRequest(gpus=1)).partition == "accel"
-
-
-def test_init_writes_the_limits_of_the_user_and_explains_a_refusal(university):
+def test_init_writes_what_the_user_may_use_and_whatever_slurm_accepts(university):
     university()
-    assert complete_cluster(ClusterSettings(), None) == ClusterSettings(
-        "main", "accel", "lab", True, 2880, 240, 4
-    )
-    university(sbatch=lambda line: (1, "allocation failure: Access/permission denied"))
-    with pytest.raises(ConfigError, match=r"^--gpu-partition: .*theirs is not open to you; use accel$"):
-        complete_cluster(ClusterSettings(gpu_partition="theirs"), None)
-    with pytest.raises(ConfigError, match=r"^--account: .*; use grant$"):
-        complete_cluster(ClusterSettings(partition="bigmem"), None)
-
-
-@pytest.mark.parametrize("name", ["main", "theirs,staff", "alias"])
-def test_init_takes_whatever_slurm_accepts(university, name):
-    university()
-    assert complete_cluster(ClusterSettings(gpu_partition=name), None).gpu_partition == name
+    assert complete_cluster(ClusterSettings(), None) == ClusterSettings("main", "accel", "lab", True, 4)
+    for name in ("theirs,staff", "alias"):
+        assert complete_cluster(ClusterSettings(gpu_partition=name), None).gpu_partition == name
 
 
 @pytest.mark.exhaustive
@@ -253,6 +197,7 @@ def test_silent_command_is_given_up_once(silent, tmp_path, monkeypatch):
         *("AccountNotAllowed", "AssocMaxWallDurationPerJobLimit", "AssocMaxCpuMinutesPerJobLimit"),
         *("AssocMaxMemPerJob", "BadConstraints", "InvalidQOS", "MaxMemPerLimit", "PartitionTimeLimit"),
         *("QOSMaxBillingPerJob", "QOSMaxGRESPerNode", "QOSMaxMemoryPerJob", "QOSMinGRES", "QOSNotAllowed"),
+        "PartitionCpuLimit",
         "Job's account not permitted to use this partition (a allows b not c)",
         "Job's_QOS_not_permitted_to_use_this_partition_(a_allows_b_not_c)",
         *("launch failure limit exceeded requeued held", "user_env_retrieval_failed_requeued_held"),
@@ -301,7 +246,7 @@ def test_gpus_are_counted_among_other_generic_resources(counts, sockets):
 def test_amounts_are_read_with_their_units(number, unit, model, count):
     amounts = commands.parse_amounts(f"cpu={count},mem={number}{unit},gres/gpu:{model}={count},billing=2K")
     megabytes = number * 1024 ** "MGT".index(unit)
-    assert amounts == {"cpu": count, "mem": megabytes, f"gres/gpu:{model}": count, "billing": 2048}
+    assert amounts == {"cpu": count, "mem": megabytes, f"gres/gpu:{model}": count}
 
 
 @quick
@@ -315,30 +260,6 @@ def test_free_text_changes_no_field_of_a_job(text):
 @given(st.lists(st.text(st.sampled_from("a1|:=,*-+(). G²"), max_size=40), max_size=4).map("\n".join))
 def test_no_output_crashes_a_parser(text):
     for partition in site.parse_partitions(text).values():
-        assert replace(partition, record={"MaxCPUsPerNode": text}).largest_per_node("cpu") != 0
-    row = dict.fromkeys((*site.QOS_COLUMNS, *site.ASSOCIATION_COLUMNS), text)
-    assert min(site.parse_qos(row).limits.values(), default=0) >= 0
-    assert site.parse_association(row, ()).partition == text
+        assert all(node.jobs_that_fit(JobRequest(gpus=1)) >= 0 for node in partition.nodes)
+    assert min(site.parse_limits(dict.fromkeys(site.QOS_COLUMNS, text)).values(), default=0) >= 0
     assert parse_verdict(0, text).outcome == "accepted" != parse_verdict(1, text).outcome
-    assert not site.parse_records(text, "ReservationName")
-
-
-def test_limit_on_the_running_jobs_of_an_account_bounds_the_workers(university):
-    found = university(qualities=[{"Name": "normal", "MaxJobsPerAccount": "3"}])
-    assert concurrent_jobs(found, JobRequest("main", "lab")) == 3
-
-
-@pytest.mark.parametrize(
-    ("fields", "usable"),
-    [
-        ("CPUEfctv=56 MemSpecLimit=4000 Partitions=other,cpu", {"cpu": 56, "mem": 60000}),
-        ("CPUEfctv=56 Partitions=other", {"cpu": 64, "mem": 64000}),
-        ("Partitions=cpu", {"cpu": 64, "mem": 64000}),
-    ],
-)
-def test_whole_node_lacks_what_it_keeps_for_its_system(monkeypatch, fields, usable):
-    nodes = [f"NodeName=n1 CPUTot=64 RealMemory=64000 {fields}"]
-    nodes.append("NodeName=n2 CPUTot=64 RealMemory=64000 CPUEfctv=64 Partitions=cpu")
-    answers = {"sinfo": "cpu*|1:00:00|(null)|64|64000", "show node": "\n".join(nodes)}
-    answer(monkeypatch, answers | {"show partition": "PartitionName=cpu OverSubscribe=EXCLUSIVE"})
-    assert whole_node(query_site(), JobRequest("cpu")) == usable

@@ -8,6 +8,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from snakemake_executor_plugin_slurm import job_status_query
 
 from emdiffuse.runtime.slurm import submitting
 from emdiffuse.runtime.slurm.trials import parse_verdict
@@ -117,4 +118,36 @@ def test_settings_stay_known_while_the_controller_is_silent(slurm):
     with closing(SlurmWrappers(print)):
         assert subprocess.getoutput("scontrol show job 7") == "show job 7"
         Path("error").touch()
-        assert subprocess.getoutput("scontrol show config") == "show config"
+        assert subprocess.getoutput("scontrol show config").endswith("show config")
+
+
+def install(name, script):
+    Path(name).write_text(f"#!/bin/sh\n{script}\n", encoding="utf-8")
+    Path(name).chmod(0o755)
+
+
+def states(query):
+    """Return the states that the plugin's own query finds, or None if it fails."""
+    done = subprocess.run(query("run"), shell=True, capture_output=True, text=True)
+    return None if done.returncode else dict(line.split("|") for line in done.stdout.split("\n") if line)
+
+
+def test_plugin_sees_the_end_of_every_job(slurm, monkeypatch):
+    monkeypatch.setenv("SQUEUE_ACCOUNT", "other")
+    install("sbatch", 'echo "$1"')
+    install("squeue", '[ "$1$SQUEUE_ACCOUNT" = --all ] && cat queue')
+    with closing(SlurmWrappers(print)):
+        for answer in ("7", "8", "9", "70", "5;annex"):
+            subprocess.run(["sbatch", answer], check=True, capture_output=True)
+        assert states(job_status_query.query_job_status_squeue) is None, "a silent controller ends no job"
+        Path("queue").write_text("8|NODE_FAIL\n9_1|PENDING\n70|RUNNING\n", encoding="utf-8")
+        expected = {"7": "UNKNOWN", "8": "FAILED", "9_1": "PENDING", "70": "RUNNING"}
+        assert states(job_status_query.query_job_status_squeue) == expected
+
+
+def test_plugin_stays_with_squeue_and_understands_sacct_if_the_user_prefers_that(slurm):
+    install("scontrol", "echo 'MinJobAge = 5 sec'")
+    install("sacct", "echo '7|CANCELLED by 1000'; echo '8|NODE_FAIL'")
+    with closing(SlurmWrappers(print)):
+        assert job_status_query.should_recommend_squeue_status_command()
+        assert states(job_status_query.query_job_status_sacct) == {"7": "CANCELLED", "8": "FAILED"}

@@ -3,7 +3,6 @@
 import os
 
 import pytest
-from slurm_answers import answer
 from snakemake_executor_plugin_slurm import accounts
 
 from emdiffuse.project.running.cluster import sbatch
@@ -110,17 +109,12 @@ def test_options_leave_out_what_is_left_to_slurm(request_, options, cores, megab
     assert (request_.cores, request_.megabytes) == (cores, megabytes)
 
 
-def test_partition_that_the_plugin_imposes_is_the_default_one(monkeypatch):
-    answer(monkeypatch, {"sinfo": "PARTITION\ngpu\ncpu*"})
-    assert sbatch.imposed_partition() == "cpu"
-
-
 def test_plugin_checks_each_account(monkeypatch):
     def validate(account, logger):
         if account == "typo":
             raise ValueError("no such\n  account")
 
     monkeypatch.setattr(accounts, "validate_account", validate)
-    sbatch.require_accepted_by_plugin({"slurm_account": "first,second"})
+    sbatch.require_account("first,second")
     with pytest.raises(LaunchError, match=r"^the jobs cannot be submitted: no such account$"):
-        sbatch.require_accepted_by_plugin({"slurm_account": "first, typo"})
+        sbatch.require_account("first, typo")

@@ -1,5 +1,6 @@
 """The memory, time and GPUs that jobs request from a cluster, and the groups in which short ones run."""
 
+import os
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,7 +15,6 @@ from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.cluster import scheduling
 from emdiffuse.project.running.cluster.batches import Batching
 from emdiffuse.project.running.cluster.scheduling import Scheduling
-from emdiffuse.project.running.invocation import DEFAULTS_SECTION, THREADS_SECTION
 from emdiffuse.project.running.status.jobs import SILENT_END_PHRASE, ScheduledJob
 from emdiffuse.runtime.errors import ConfigError, LaunchError
 from emdiffuse.runtime.files.atomic import write_json
@@ -40,7 +40,7 @@ def schedule(monkeypatch, tmp_path):
     """A function that returns the scheduling of a run, given its resources by rule and its invocation."""
     monkeypatch.setattr(scheduling.workload, "measure_workload", lambda *_: {"sizes": {}})
 
-    def make(given=None, partitions=(CPU, GPU), snakefile="", declared=None, records="", **changes):
+    def make(given=None, partitions=(CPU, GPU), snakefile="", records="", **changes):
         answer(monkeypatch, {"sbatch": "", "sinfo --all": "\n".join(partitions), "show partition": records})
         (tmp_path / "Snakefile").write_text(snakefile, encoding="utf-8")
         invocation = SimpleNamespace(
@@ -51,10 +51,8 @@ def schedule(monkeypatch, tmp_path):
             **{name: {} for name in ("slurm_settings", "limits", "set_threads", "default_resources")},
             set_resources=given or {},
             resources=lambda name: invocation.default_resources | invocation.set_resources.get(name, {}),
-            declared=lambda name: (declared or {}).get(name, {}),
             snapshot=SimpleNamespace(frozen=lambda key, compute: compute()),
             snakefile=tmp_path / "Snakefile",
-            profile_files=[],
             max_jobs=100,
             until=(),
             slots=1,
@@ -100,38 +98,27 @@ def test_gpus_and_their_cores_follow_the_site_and_the_profile(
 
 def submitted_gpus(requests, rule):
     """Return the options for GPUs with which the plugin submits the jobs of a rule."""
-    changes = {}
-    requests.invocation.change_resources = changes.__setitem__
-    requests.respell_gpus()
-    declared = {"gpu": requests.gpus[rule]} if rule in requests.gpus else {}
-    invocation = requests.invocation
-    values = invocation.default_resources | declared | invocation.set_resources.get(rule, {})
-    values = {name: value for name, value in (values | changes.get(rule, {})).items() if value is not None}
+    declared = {
+        name: value(None) if callable(value) else value
+        for name, value in requests.resources(rule, rule, {}).items()
+    }
+    values = (
+        requests.invocation.default_resources | declared | requests.invocation.set_resources.get(rule, {})
+    )
+    values = {name: 0 if value == "0" else value for name, value in values.items() if value is not None}
     job = SimpleNamespace(resources=ResourceList(fromdict=values))
     return f"{set_gres_string(job)} {values.get('slurm_extra', '')}".split()
 
 
-@pytest.mark.parametrize("model", ["a100", "nvidia_a100-sxm4-80gb", "1g.10gb+me", "4090"])
 @pytest.mark.parametrize(
-    "spelling",
-    [
-        {"gpu_model": "MODEL"},
-        {"gres": "gpu:MODEL:1"},
-        {"slurm_extra": "--gpus-per-node=MODEL:1"},
-        {"slurm_extra": "--gres=gpu:MODEL:1"},
-        {"slurm_extra": "--gpus=MODEL:1"},
-        {"gres": "gpu:1", "gpu_model": "MODEL"},
-        {"slurm_extra": "--gpus-per-node=1", "gpu_model": "MODEL"},
-    ],
+    "typed", [{"gpu_model": "a100"}, {"gres": "gpu:a100:1"}, {"slurm_extra": "--gpus-per-node=a100:1"}]
 )
-@pytest.mark.parametrize("own", [{}, {"gpu": "1"}])
 @pytest.mark.parametrize("is_default", [False, True])
-def test_type_of_gpu_is_requested_once_and_only_for_work_on_a_gpu(schedule, model, spelling, own, is_default):
-    typed = {name: value.replace("MODEL", model) for name, value in spelling.items()}
-    defaults, own = (typed, own) if is_default else ({}, own | typed)
+def test_type_of_gpu_is_requested_once_and_only_for_work_on_a_gpu(schedule, typed, is_default):
+    defaults, own = (typed, {}) if is_default else ({}, typed)
     requests = schedule({"restore": own}, default_resources=defaults)
     (option,) = submitted_gpus(requests, "restore")
-    assert option.endswith(f"{model}:1")
+    assert option.endswith("a100:1")
     assert submitted_gpus(requests, "acquire") == []
 
 
@@ -140,17 +127,11 @@ def test_type_of_gpu_is_requested_once_and_only_for_work_on_a_gpu(schedule, mode
     [
         ({"gpu_model": "a100"}, {"gpu": 0}, "restore", []),
         ({"gpu_model": "a100"}, {"gres": "gpu:h100:2"}, "restore", ["--gres=gpu:h100:2"]),
-        ({"gres": "gpu:a100:1"}, {"gpu_model": "h100"}, "restore", ["--gres=gpu:h100:1"]),
-        ({}, {"gpu": "a100:2"}, "restore", ["--gpus-per-node=a100:2"]),
-        ({"gpu": "a100:1"}, {}, "restore", ["--gpus-per-node=a100:1"]),
-        ({}, {"slurm_extra": "--gres gpu:2 --nice"}, "restore", ["--gres=gpu:2", "--nice"]),
+        ({"gpu": "0"}, {}, "restore", []),
+        ({"gpu": "0", "gres": "gpu:1"}, {}, "train", []),
+        ({}, {"gpu": "a100:2"}, "restore", ["--gpus=a100:2"]),
         ({"gpu_model": "a100", "gpu": "1"}, {}, "acquire", ["--gpus=a100:1"]),
-        (
-            {"gres": "tmp:9", "slurm_extra": "--nice"},
-            {"gpu_model": "a-1"},
-            "restore",
-            ["--gres=tmp:9", "--nice", "--gpus-per-node=a-1:1"],
-        ),
+        ({"gres": "tmp:9", "slurm_extra": "--nice --gpus=1"}, {}, "acquire", ["--gres=tmp:9", "--nice"]),
     ],
 )
 def test_own_gpus_of_a_rule_come_first_and_other_options_stay(schedule, defaults, own, rule, options):
@@ -174,7 +155,7 @@ def test_worker_uses_the_cores_and_the_memory_of_a_whole_node(schedule, record, 
     )
     work = requests.workload
     assert (work.threads("restore", {}), min(work.max_jobs, 100)) == (cores, min(256 // cores, 100))
-    assert 1000 * cores <= requests.megabytes("restore", 1, 4000) < 100000
+    assert 1000 * cores <= requests.megabytes("restore", 1, 4000) <= 100000
 
 
 @pytest.mark.parametrize("rule", ["acquire", "plan", "train", "restore"])
@@ -204,17 +185,29 @@ def test_export_in_bands_gets_the_cores_of_a_small_node(schedule, format, cores)
     assert (requests.workload.export_cores, requests.workload.max_jobs) == (cores, 7)
 
 
-def test_profile_overrides_our_resources_and_these_override_its_defaults(schedule):
-    declared = {
-        DEFAULTS_SECTION: {"disk_mb": 5, "mem_mb": 6},
-        THREADS_SECTION: {"my_plan": 7},
-        "my_plan": {"runtime": 8},
-    }
-    requests = schedule(declared=declared, may_submit=False, default_resources={"mem_mb_per_cpu": "500"})
-    resources = requests.resources("plan", "my_plan", {"mem_mb": 1, "runtime": 2})
-    assert resources == {"disk_mb": 5, "mem_mb": 1, "runtime": 8}
-    assert (requests.threads("my_plan", 1), requests.threads("report", 3)) == (7, 3)
-    assert set(schedule().resources("plan", "plan", {})) == {"slurm_partition", "slurm_account", "qos"}
+@pytest.mark.parametrize(
+    ("rule", "partitions", "variables", "is_hidden"),
+    [
+        ("check", [CPU, GPU], {"SLURM_JOB_ID": "7"}, True),
+        ("check", [CPU], {"SLURM_JOB_ID": "7"}, True),
+        ("restore", [CPU, GPU], {"SLURM_JOB_ID": "7"}, True),
+        ("restore", [CPU], {"SLURM_JOB_ID": "7"}, False),
+        ("check", [CPU, GPU], {"SLURM_JOB_ID": "7", "SLURM_JOB_GPUS": "0"}, False),
+        ("check", [], {}, False),
+    ],
+)
+def test_job_without_a_gpu_sees_none_unless_it_needs_one_that_the_site_does_not_list(
+    schedule, monkeypatch, rule, partitions, variables, is_hidden
+):
+    monkeypatch.setattr(os, "environ", dict(variables))
+    schedule(partitions=partitions).hide_foreign_gpus([rule])
+    assert (os.environ.get("CUDA_VISIBLE_DEVICES") == "") == is_hidden
+
+
+@pytest.mark.parametrize(("settings", "gpus"), [({"limits": {"gpu": "2"}}, ["--gpus=1"]), ({}, [])])
+def test_check_counts_against_the_gpus_of_a_workstation(schedule, settings, gpus):
+    requests = schedule(submits=False, may_submit=False, is_for_slurm=False, **settings)
+    assert (submitted_gpus(requests, "check"), submitted_gpus(requests, "register")) == (gpus, [])
 
 
 @pytest.mark.parametrize(
@@ -250,7 +243,7 @@ def test_time_covers_the_work_and_grows_with_each_attempt_up_to_the_limit(schedu
 @pytest.mark.parametrize(
     ("settings", "limit"),
     [
-        ({"submits": False}, None),
+        ({"is_for_slurm": False}, None),
         ({"limits": {"time_limit": "1h"}}, 60),
         ({"limits": {"time_limit": "3h"}}, 120),
         ({"limits": {"time_limit": "1h"}, "given": {"plan": {"time_limit": "90"}}}, 90),
@@ -262,7 +255,8 @@ def test_time_limit_is_the_tighter_of_the_profile_and_the_site(schedule, setting
 
 def test_training_that_is_submitted_stays_within_the_time_limit(schedule):
     requests = schedule({"plan": {}, "my_train": {"launcher": "submitit"}}, limits={"stuck_minutes": "7"})
-    assert requests.submits_training and not schedule({"train": {"launcher": "local"}}).submits_training
+    assert requests.destinations.launcher == schedule().destinations.launcher == "submitit"
+    assert schedule({"train": {"launcher": "local"}}).destinations.launcher == "local"
     request = requests.training_request({"gpu": 2, "runtime": 999}, threads=3)
     assert request == {"nodes": 1, "gpus": 2, "cpus": 3, "minutes": 240, "stuck_minutes": 7}
 
@@ -295,11 +289,13 @@ def test_runtime_beyond_the_limit_is_a_warning_unless_the_job_trains(schedule):
     assert len(warnings) == 1 and "`runtime` of the rule plan" in warnings[0]
 
 
-def test_what_the_plugin_would_not_submit_is_refused_at_the_start(schedule):
-    job = ("plan", {}, {"gres": "a gpu"}, "waiting")
-    assert checked(schedule(), job)[0] == []
-    with pytest.raises(LaunchError, match="the jobs cannot be submitted"):
-        checked(schedule(uses_slurm=True), job)
+@pytest.mark.parametrize(
+    ("resources", "words"),
+    [({"gres": "a gpu"}, "GRES format"), ({"gpu_model": "a-1"}, "--gpus-per-node=a-1:1")],
+)
+def test_what_the_plugin_would_not_submit_is_refused_at_the_start(schedule, resources, words):
+    with pytest.raises(LaunchError, match=f"the jobs cannot be submitted.*{words}"):
+        list(schedule().destinations.check({"restore": {"gpu": 1, **resources}}))
 
 
 @pytest.mark.parametrize(("launcher", "warns"), [("local", False), ("submitit", True)])
@@ -384,6 +380,7 @@ def groups(requests, *chains, seconds=100):
         ({"given": {"register": {"mem_mb": "9000"}}}, 1, True),
         ({"given": {"register": {"constraint": "amd"}}}, 1, False),
         ({"snakefile": "localrules: register"}, 1, False),
+        ({"snakefile": "localrules: register_users"}, 1, True),
     ],
 )
 def test_jobs_are_grouped_if_they_are_short_and_request_the_same(schedule, settings, seconds, is_grouped):
@@ -421,7 +418,7 @@ def test_until_batches_only_what_it_needs_and_leaves_one_job_to_wait_for_it(sche
 
 
 def test_batch_requests_the_time_of_all_its_jobs_and_the_resources_of_their_rules(schedule):
-    given = {"restore": {"gpu_model": "a-1", "constraint": "fast", "mem_mb": "9000"}}
+    given = {"restore": {"slurm_extra": "--gpus-per-node=a-1:1", "constraint": "fast", "mem_mb": "9000"}}
     requests = schedule(given, default_resources={"slurm_account": "007"})
     chains = [chain("acquire", "register", "restore", dataset=name) for name in "ab"]
     batching, (cpu, gpu), _ = batched(requests, *chains, seconds=300)
@@ -430,12 +427,12 @@ def test_batch_requests_the_time_of_all_its_jobs_and_the_resources_of_their_rule
     assert (resources["mem_mb"](cpu, 2), resources["mem_mb"](gpu, 2)) == (8000, 9000)
     keys = ("slurm_partition", "slurm_account", "constraint", "slurm_extra", "gpu")
     assert [resources[key](cpu) for key in keys] == ["cpu", "007", None, None, None]
-    assert [resources[key](gpu) for key in keys] == ["gpu", "007", "fast", "--gpus-per-node=a-1:1", None]
+    assert [resources[key](gpu) for key in keys] == ["gpu", "007", "fast", "--gpus-per-node=a-1:1", 0]
 
 
 def test_only_rules_with_work_for_the_cluster_are_tried_with_their_real_request(schedule):
     _, trials = checked(
-        schedule(snakefile="localrules: my_report"),
+        schedule(snakefile="localrules: report"),
         ("acquire", {}, {}, "done"),
         ("report", {}, {}, "waiting"),
         ("plan", {}, {"runtime": 500}, "waiting"),

@@ -1,0 +1,42 @@
+"""The messages that we recognise by their wording are those of the installed Snakemake and its plugin."""
+
+import ast
+import re
+from functools import cache
+from pathlib import Path
+
+import pytest
+import snakemake
+import snakemake_executor_plugin_slurm
+
+from emdiffuse.project.running.cluster.waiting import INTERRUPTED_MESSAGE, SUBMITTED_MESSAGE
+from emdiffuse.project.running.events import STOP_MESSAGES
+from emdiffuse.project.running.status.terminal import ROUTINE_MESSAGES
+
+pytestmark = pytest.mark.slow
+
+
+@cache
+def logged_texts() -> list[str]:
+    """Return the texts that they log, with the number 7 for each value."""
+    folders = (Path(package.__file__).parent for package in (snakemake, snakemake_executor_plugin_slurm))
+    sources = (file.read_text(encoding="utf-8") for folder in folders for file in folder.rglob("*.py"))
+    nodes = (node for source in sources if "logger." in source for node in ast.walk(ast.parse(source)))
+    calls = (node for node in nodes if isinstance(node, ast.Call) and "logger." in ast.unparse(node.func))
+    texts = []
+    for node in (node for call in calls for node in ast.walk(call)):
+        parts = node.values if isinstance(node, ast.JoinedStr) else [node]
+        texts.append("".join(str(part.value) if isinstance(part, ast.Constant) else "7" for part in parts))
+    return texts
+
+
+@pytest.mark.parametrize(
+    "pattern",
+    [
+        SUBMITTED_MESSAGE.pattern,
+        *map(re.escape, sorted({INTERRUPTED_MESSAGE, *STOP_MESSAGES})),
+        *re.split(r"\|(?![^(]*\))", ROUTINE_MESSAGES.pattern),  # its alternatives, outside parentheses
+    ],
+)
+def test_message_is_logged_by_the_installed_release(pattern):
+    assert any(re.match(pattern, text) for text in logged_texts())
