@@ -32,7 +32,7 @@ from emdiffuse.models.neighbours.networks import estimate_error
 from emdiffuse.models.neighbours.student import fuse_by_student
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.dense_tissue import TypicalCell, erased_tissue
-from emdiffuse.restoration.corrections.particles import find_particles, ground_weight
+from emdiffuse.restoration.corrections.particles import ground_weight, hide_particles
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.restoration.running.noise import tile_noise
 
@@ -106,11 +106,9 @@ def fuse_array(model: RestorationModel, stack: FloatArray) -> FusedSlice[FloatAr
     """Apply `fuse_tensors` to an array, with the rules of a restoration for dense tissue and particles."""
     slices = as_tensor(stack, model.working_device)
     denoised, average, fraction = _fuse_bounded(model, slices)
-    found = [find_particles(np.asarray(image, np.float32), slices.device) for image in stack]
-    if any(found):
-        pairs = zip(found, slices, strict=True)
-        hidden = torch.stack([particles.hide(image) if particles else image for particles, image in pairs])
-        weight = ground_weight(filter(None, found), [(slices[0], hidden[0])])
+    hidden, particles = hide_particles(np.asarray(stack, np.float32), slices.device)
+    if particles:
+        weight = ground_weight(particles, [(slices[0], hidden[0])])
         denoised = torch.lerp(denoised, _fuse_bounded(model, hidden).denoised, weight)
     return FusedSlice(denoised.cpu().numpy(), average.cpu().numpy(), fraction)
 

@@ -3,7 +3,7 @@
 A network spreads about 0.1 % of any object over its field of view. Beside a *particle*, whose contrast is
 dozens of times the spread of its *ground*, that shows as a square of weave. A tile with particles is
 therefore restored twice: as it is, and with the particles clipped to a little beyond the ground. The
-particles come from the first pass, and the ground around them from the second.
+particles come from the first pass, and all else from the second.
 
 The rule compares a particle only with its surroundings, so neither the intensity range of the slice nor the
 number of particles matters. Images are (y, x), and divide into square *cells*. They are searched on the CPU
@@ -38,11 +38,11 @@ MIN_GROUND_CELLS = 6
 MAX_GROUND_SPREAD = 3
 """Multiple of that spread up to which a cell helps to measure the level of the ground."""
 LEVEL_QUANTILE = 0.1
-"""Quantile of their means that counts as this level. It is low, so that wide bright objects stand out."""
+"""Quantile of their medians that counts as this level. It is low, so that wide bright objects stand out."""
 MIN_SPREAD = 1e-5
 """Spread below which a cell is blank, in units of half the intensity range."""
-CONTRAST_RANGE = (60, 80)
-"""Multiples of the ground's spread between which an object turns into a particle."""
+MIN_CONTRAST = 60
+"""Multiple of the ground's spread from which an object is a particle."""
 SHOWN_CONTRAST = 10
 """The multiple to which particles are clipped."""
 GRAIN_SHIFTS = (17, 37, 79)
@@ -56,12 +56,14 @@ class Particles(NamedTuple):
     """The particles of an image, as maps (row, column) of its cells.
 
     * low, high: the values to which they are clipped.
-    * nearness: from 0 to 1, whether a cell is within their reach.
+    * is_near: 1 within their reach, and else 0. Nothing is clipped elsewhere.
+    * is_clear: 1 where clipping leaves no particle within reach, and else 0.
     """
 
     low: Tensor
     high: Tensor
-    nearness: Tensor
+    is_near: Tensor
+    is_clear: Tensor
 
     def hide(self, image: Tensor) -> Tensor:
         """Return the image with its particles clipped, and covered with the grain of the ground.
@@ -69,7 +71,7 @@ class Particles(NamedTuple):
         Without that grain, a network would take the noise beside them for structure, and leave it.
         """
         clipped = image.clamp(_to_pixels(self.low, image), _to_pixels(self.high, image))
-        is_ground = clipped == image
+        is_ground = (clipped == image) | (_to_pixels(self.is_near, image) < 0.5)
         ground = image.where(is_ground, torch.nan)
         grain = ground - binomial_filter(binomial_filter(ground[None], 1), 2)[0]
         for distance, axis, sign in product(GRAIN_SHIFTS, (0, 1), (1, -1)):
@@ -83,27 +85,34 @@ def find_particles(image: Values, device: torch.device, scale: int = 1) -> Parti
     rows, columns = (-length % side for length in image.shape)
     if rows or columns:
         image = np.pad(image, ((0, rows), (0, columns)), "symmetric")
-    positions = [scale * position for position in SAMPLE_POSITIONS]
-    samples = np.stack([image[y::side, x::side] for y, x in product(positions, repeat=2)])
-    spreads = samples.std(0)
-    spreads[spreads < MIN_SPREAD] = np.inf  # blank cells are no ground
-    low, high = CONTRAST_RANGE
-    if np.count_nonzero(low * spreads < np.ptp(image)) < MIN_GROUND_CELLS:  # true of most images
+    medians, spreads = _cell_statistics(image, scale)
+    if np.count_nonzero(MIN_CONTRAST * spreads < np.ptp(image)) < MIN_GROUND_CELLS:  # true of most images
         return None
-    level, spread = _ground(samples.mean(0), spreads)
+    level, spread = _ground(medians, spreads)
 
     # The first axis holds the bright side, and the negated dark side.
     extremes = np.stack([_cell_extremes(np.maximum, image, side), -_cell_extremes(np.minimum, image, side)])
     levels = np.stack([level, -level])
     contrast = _contrast_within_reach(extremes, levels)
-    nearness = ((contrast / spread - low) / (high - low)).clip(0, 1)
-    if not nearness.any():
+    is_near = contrast > MIN_CONTRAST * spread
+    if not is_near.any():
         return None
 
-    # Deep within a wide object, the ground is that object, and clipping gains nothing.
+    # Deep within a wide object, the ground is that object. Clipping then only moves its edge inwards.
     limits = levels + SHOWN_CONTRAST * spread
-    nearness *= _contrast_within_reach(np.minimum(extremes, limits), levels) < contrast / 2
-    return Particles(*upload(np.stack([-limits[1], limits[0], nearness]), device)) if nearness.any() else None
+    clipped = np.where(is_near, extremes.clip(-limits[::-1], limits), extremes)
+    is_clear = _contrast_within_reach(clipped, levels) <= np.maximum(MIN_CONTRAST * spread, contrast / 2)
+    return Particles(*upload(np.stack([-limits[1], limits[0], is_near, is_clear]), device))
+
+
+def hide_particles(stack: Values, device: torch.device, scale: int = 1) -> tuple[Tensor, list[Particles]]:
+    """Return slices (n, y, x) on a device with their particles hidden, and the particles that were found."""
+    images = upload(stack, device)
+    found = [find_particles(image, device, scale) for image in stack]
+    if any(found):
+        pairs = zip(found, images, strict=True)
+        images = torch.stack([particles.hide(image) if particles else image for particles, image in pairs])
+    return images, [particles for particles in found if particles]
 
 
 def ground_weight(particles: Iterable[Particles], shown: Iterable[tuple[Tensor, Tensor]]) -> Tensor:
@@ -112,24 +121,39 @@ def ground_weight(particles: Iterable[Particles], shown: Iterable[tuple[Tensor, 
     * particles: those of all slices that take part in a result.
     * shown: the slices that the result consists of, each as it is and with its particles hidden.
     """
-    nearness = torch.stack([each.nearness for each in particles]).amax(0)
+    is_clear = torch.stack([each.is_clear for each in particles]).amin(0)
     is_clipped = torch.stack([image != hidden for image, hidden in shown]).any(0)
-    return _to_pixels(nearness, is_clipped) * ~is_clipped
+    return _to_pixels(is_clear, is_clipped) * ~is_clipped
 
 
 def _to_pixels(cells: Tensor, like: Tensor) -> Tensor:
     return F.interpolate(cells[None, None], like.shape, mode="bilinear")[0, 0]
 
 
-def _ground(means: Values, spreads: Values) -> tuple[Values, Values]:
+def _cell_statistics(image: Values, scale: int) -> tuple[Values, Values]:
+    """Return the median and the spread of each cell; a blank cell is no ground, and has an infinite spread.
+
+    The spread is the narrowest range that holds more than half of the samples, so that it ignores small
+    particles. For noise, it is about the standard deviation.
+    """
+    side = CELL_SIZE * scale
+    positions = product(SAMPLE_POSITIONS, repeat=2)
+    samples = np.sort(np.stack([image[y * scale :: side, x * scale :: side] for y, x in positions], -1))
+    half = samples.shape[-1] // 2
+    spreads = reduce(np.minimum, (samples[..., n + half] - samples[..., n] for n in range(half)))
+    spreads = np.where(spreads > MIN_SPREAD, spreads, samples[..., -1] - samples[..., 0])  # for few counts
+    return samples[..., half], np.where(spreads > MIN_SPREAD, spreads, np.inf)
+
+
+def _ground(medians: Values, spreads: Values) -> tuple[Values, Values]:
     """Return the level and the spread of the ground around each cell."""
     side = 2 * GROUND_RADIUS + 1
-    padded = np.pad([means, spreads], [(0, 0), *[(GROUND_RADIUS, GROUND_RADIUS)] * 2], "symmetric")
-    means, spreads = sliding_window_view(padded, (side, side), (1, 2)).reshape(2, *means.shape, -1)
+    padded = np.pad([medians, spreads], [(0, 0), *[(GROUND_RADIUS, GROUND_RADIUS)] * 2], "symmetric")
+    medians, spreads = sliding_window_view(padded, (side, side), (1, 2)).reshape(2, *medians.shape, -1)
     spread = np.sort(spreads)[..., int(SPREAD_QUANTILE * side**2), None]
     is_ground = spreads <= MAX_GROUND_SPREAD * spread
     rank = (LEVEL_QUANTILE * np.count_nonzero(is_ground, -1, keepdims=True)).astype(int)
-    level = np.take_along_axis(np.sort(np.where(is_ground, means, np.inf)), rank, -1)
+    level = np.take_along_axis(np.sort(np.where(is_ground, medians, np.inf)), rank, -1)
     return level[..., 0], spread[..., 0].clip(max=1)  # the spread of a blank region is infinite
 
 

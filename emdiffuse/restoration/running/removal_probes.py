@@ -21,11 +21,12 @@ from emdiffuse.config import Sampler
 from emdiffuse.core.boxes import Box, round_up_to_multiple, shape_of
 from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.core.tiles import TILE_MULTIPLE
-from emdiffuse.models.devices import DeviceError, translate_device_errors, upload
+from emdiffuse.models.devices import DeviceError, translate_device_errors
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.corrections.cell_spectra import CELL_SIZE, EPSILON, band_powers
 from emdiffuse.restoration.corrections.denoising import scan_and_result
 from emdiffuse.restoration.corrections.dense_tissue import TypicalCell, typical_of_probes
+from emdiffuse.restoration.corrections.particles import hide_particles
 from emdiffuse.restoration.running.views import NetworkView
 from emdiffuse.runtime.threads import ThreadSafeCache
 
@@ -129,7 +130,8 @@ class RemovalProbes:
         self, mosaics: NDArray[np.float32], view: NetworkView, model: RestorationModel
     ) -> TypicalCell:
         """Return what a model typically removes from the first of some mosaics (slice, y, x)."""
-        stack = view.convert_image(upload(mosaics, model.working_device))
+        hidden, _ = hide_particles(mosaics, model.working_device, self.scale)
+        stack = view.convert_image(hidden)
         # A probe is no step of the tile's progress, but the many steps of a published one can be cancelled.
         with after_each_evaluation(lambda: None) if model.description.native else nullcontext():
             scan, result = scan_and_result(model, stack, self.sampler)

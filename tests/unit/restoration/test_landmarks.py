@@ -37,6 +37,10 @@ FACTOR = 4
 RINGS = (43, 77), (57, 52), (56, 36), (58, 92), (49, 99), (41, 43), (69, 80), (125, 75)
 """The centres of microtubules in cross-section (model-labelled)."""
 RESIN, NOISIER, BODY = np.s_[:112, 256:], np.s_[112:, 256:], np.s_[130:170, 40:80]
+PARTICLE_DISTANCE = (
+    np.minimum(np.hypot(*np.mgrid[-50:142, -54:138]), np.hypot(*np.mgrid[-140:52, -136:56])) - 8
+)
+"""The distance of each pixel from the nearer of two particles."""
 
 
 def image(stack, model="emdiffuse-n", **options):
@@ -112,8 +116,11 @@ LIMITS = {
     "clipped body": 0.95,
     "empty resin": 12,
     "noisier tile": 2.5,
+    "even nucleus": 0.7,
+    "ground of particles": 0.67,
 }
-"""The least fraction that is kept of each landmark; for the last two, the least gain in dB."""
+"""The least fraction that is kept of each of the first five, the least gain in dB for the next two, and the
+least evenness for the last two, where 1 is perfectly even."""
 OTHER_LIMITS = {
     # Super-resolution takes a coarse grain for tissue.
     ("emdiffuse-r", "empty resin"): 1.5,
@@ -138,7 +145,7 @@ CALLERS = {
 
 @cache
 def specimens(data):
-    """Return three stacks as they were measured, and cortex with known noise, followed by its truth."""
+    """Return stacks of real tissue, and the truth of the two that have known noise."""
 
     def read(name, *slices):
         return np.float32(tifffile.imread(data / "more" / f"{name}.tif", key=range(*slices)))
@@ -149,13 +156,22 @@ def specimens(data):
     noise = gaussian_filter(np.random.default_rng(0).normal(size=truth.shape), (0, 0.7, 0.7))
     noise[:, *NOISIER] *= 2
     noisy = truth + 10 * noise / noise[..., :256].std()
+
+    # A faint specimen with particles whose contrast is 1,000 times the noise, as in a HAADF image.
+    faint = cortex[:, :192, :192]
+    particles = gaussian_filter(np.sqrt(np.clip(1 - (1 + PARTICLE_DISTANCE / 8) ** 2, 0, 1)), 0.7)
+    haadf = 9000 + 6 * (faint - faint.mean()) / faint.std() + 15_000 * particles
+
+    cell = read("hela_sbfsem_a_5x2000", 1, 4)
     stacks = {
         "synapse": read("vnc_vesicle_cloud_4x384", 0, 3)[:, :288, 96:],
         "neuropil": read("vnc_sections_13x512", 10, 13)[[0, 2, 1], 224:, :288],
         "larva": read("tem_microtubules_5x160", 1, 4),
         "cortex": np.float32(noisy.clip(0)),
+        "nucleus": np.concatenate([cell[:, 760:984, 960:1184], cell[:, 700:924, 500:692]], 2),
+        "particles": np.float32(np.random.default_rng(0).normal(haadf, 15)),
     }
-    return stacks, truth[1].clip(0)
+    return stacks, {"cortex": truth[1].clip(0), "particles": haadf[1]}
 
 
 def fine_structure(values):
@@ -193,8 +209,23 @@ def gain(result, noisy, truth, box):
     return 10 * np.log10(errors[0].var() / errors[1].var())
 
 
+def evenness_of_grain(measured, result):
+    """Return 1 minus the range of the fractions of their grain that the windows of the nucleus keep."""
+    before, after = (each[:, :192] - gaussian_filter(each[:, :192], 1.5) for each in (measured, result))
+    fractions = uniform_filter(before * after, 24) / uniform_filter(before**2, 24)
+    return 1 - np.ptp(np.percentile(fractions[12:-12, 12:-12], [2, 98]))
+
+
+def evenness_of_error(result, truth):
+    """Return the ratio of the errors around the particles and far from them, the smaller to the larger."""
+    near, far = (PARTICLE_DISTANCE > 5) & (PARTICLE_DISTANCE < 28), PARTICLE_DISTANCE > 50
+    errors = [np.sqrt(np.mean((result - truth)[where] ** 2)) for where in (near, far)]
+    return min(errors) / max(errors)
+
+
 def measure_landmarks(restore, data):
-    stacks, truth = specimens(data)
+    stacks, truths = specimens(data)
+    truth = truths["cortex"]
     measured = {name: stack[1] for name, stack in stacks.items()}
     results = {name: restore(stack) for name, stack in stacks.items()}
     cortex = results["cortex"]
@@ -207,6 +238,8 @@ def measure_landmarks(restore, data):
         "clipped body": np.mean(cortex[binary_erosion(truth == 0, iterations=3)] < 20),
         "empty resin": gain(cortex, measured["cortex"], truth, RESIN),
         "noisier tile": gain(cortex, measured["cortex"], truth, NOISIER),
+        "even nucleus": evenness_of_grain(measured["nucleus"], results["nucleus"]),
+        "ground of particles": evenness_of_error(results["particles"], truths["particles"]),
     }
 
 
