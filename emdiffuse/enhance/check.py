@@ -57,6 +57,7 @@ from emdiffuse.evaluation.checks.second_scan import Image, compare_scans, median
 from emdiffuse.evaluation.checks.section import RestoredSection, worst_section
 from emdiffuse.evaluation.checks.spectra import measure_invention, random_field
 from emdiffuse.evaluation.checks.stack_denoising import DenoisedStack, StackGain, gain_over_gaussians
+from emdiffuse.evaluation.checks.weave import Weave, find_weave
 from emdiffuse.imaging.fill import with_mean_for_nan
 from emdiffuse.models.description import read_description
 from emdiffuse.models.importing import shipped_version
@@ -250,10 +251,22 @@ def measure_noise(
             list(progress(measured, len(windows), "check", "region")), decision, volume
         )
         lost = _lost_texture(texture, decision, removals, dense)
+        weave = _weave(volume, decision, windows)
     neighbours = decision.denoising.neighbours
     strength = decision.image_weight
     pixel = volume.voxel_size[2]
-    return NoiseCheck(name, _model_name(decision), removals, None, neighbours, strength, pixel, texture=lost)
+    model = _model_name(decision)
+    return NoiseCheck(name, model, removals, None, neighbours, strength, pixel, texture=lost, weave=weave)
+
+
+def _weave(volume: Volume, decision: EnhancementDecision, windows: list[ProbeWindow]) -> Weave | None:
+    """Return what a model invents around the particles in the slices of some windows."""
+    context = read_description(decision.model).context
+
+    def restore_alone(image: Image) -> Image:
+        return _restore([image] * (2 * context + 1), context, decision, volume)
+
+    return find_weave(volume, sorted({window.z for window in windows}), restore_alone)
 
 
 def _texture_test(volume: Volume, decision: EnhancementDecision) -> TextureTest:
@@ -422,7 +435,8 @@ def measure_binned_copy(volume: Volume, decision: EnhancementDecision, name: str
 
     with _quiet():
         regions = tuple(progress(_test_each(measure, windows), len(windows), "check", "region"))
-    return EnlargementCheck(name, _model_name(decision), regions, pixel_size=volume.voxel_size[2])
+        weave = _weave(volume, decision, windows)
+    return EnlargementCheck(name, _model_name(decision), regions, volume.voxel_size[2], weave=weave)
 
 
 def check_gaps(volume: Volume, decision: EnhancementDecision, name: str) -> GapCheck:

@@ -65,6 +65,7 @@ MAX_UNCERTAINTY_DB = 0.5
 """A measured loss beyond this is clear, even if a small dataset has too few regions for a narrow interval."""
 ALTERNATIVE = "the alternative"
 DENOISER_FAULTS = {
+    "weaves": "it invents a weave around particles",
     "smooths": "it erases dense texture",
     "invents": "it invents detail",
     "ineffective": "it leaves most of the noise",

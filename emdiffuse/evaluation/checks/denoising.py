@@ -31,6 +31,7 @@ from emdiffuse.evaluation.checks.removed import GAUSSIAN_SIGMAS, DenoiserRespons
 from emdiffuse.evaluation.checks.second_scan import ScanComparison, lost_structure_fraction, scan_resolutions
 from emdiffuse.evaluation.checks.spectra import InventedDetail, LostLattice
 from emdiffuse.evaluation.checks.stack_denoising import StackGain
+from emdiffuse.evaluation.checks.weave import WEAVE_ADVICE, WEAVE_CONCLUSION, Weave
 from emdiffuse.evaluation.verdict import Gain, format_percent, verdict_sentence
 from emdiffuse.imaging.noise import excess_over_white
 from emdiffuse.runtime.wording import format_two_digits, plural
@@ -58,6 +59,7 @@ DOUBT_LIMITS = (0.1, 0.5)
 CONCLUSIONS = {
     "erases": "{model} erases a periodic pattern in {source}.",
     "smooths": "{model} erases dense texture in {source}.",
+    "weaves": WEAVE_CONCLUSION,
     "invents": "{model} invents detail in noise like that of {source}.",
     "ineffective": "{model} leaves most of the noise in {source}.",
     "unclear": "The test cannot tell whether {model} is better than a Gaussian filter on {source}, whose "
@@ -81,6 +83,7 @@ class NoiseCheck(CheckResult):
     * interpolator: the model that the user asked to check, if that one mostly just interpolates, so that the
       denoiser which it runs first was tested instead.
     * texture: the largest loss of dense texture, if any was found.
+    * weave: what the model invents around particles, if that is visible.
     """
 
     source: str
@@ -93,6 +96,7 @@ class NoiseCheck(CheckResult):
     shipped: NoiseCheck | None = None
     interpolator: str | None = None
     texture: LostTexture | None = None
+    weave: Weave | None = None
 
     @cached_property
     def second_scans(self) -> list[ScanComparison]:
@@ -269,6 +273,7 @@ class NoiseCheck(CheckResult):
     def outcome(self) -> str:
         """The most serious fault, or else the outcome of the comparison, or "good" if there is none."""
         faults = {
+            "weaves": self.weave,
             "erases": self.lattice,
             "smooths": self.texture is not None and self.texture.fraction > MAX_TEXTURE_LOSS,
             "invents": round(self.invented or 0, 3) > MAX_INVENTED_CONTRAST,
@@ -294,10 +299,12 @@ class NoiseCheck(CheckResult):
     def advice(self) -> str:
         """What to do next; the settings that a measurement favours come first."""
         if self.interpolator:
-            harmful = self.outcome in ("erases", "smooths", "invents", "worse")
+            harmful = self.outcome in ("weaves", "erases", "smooths", "invents", "worse")
             return "Restore it with `denoise_first: false`." if harmful else RESTORE_ADVICE
         if self._shipped_model_advice:
             return self._shipped_model_advice
+        if self.outcome == "weaves":
+            return WEAVE_ADVICE
         if self.outcome == "erases":
             return "Use the model only if that pattern is an artefact."
         if self.outcome == "smooths":
@@ -359,6 +366,8 @@ class NoiseCheck(CheckResult):
                 f"A periodic pattern with a period of {self.lattice.period:.1f} pixels loses "
                 f"{format_percent(self.lattice.lost)} of its contrast."
             )
+        if self.weave:
+            remarks.append(self.weave.remark)
         if self.resolutions is not None:
             before, after = self.resolutions
             remarks.append(
@@ -385,7 +394,7 @@ class NoiseCheck(CheckResult):
         def region_row(region: RemovalMeasurement | LostTexture) -> list[Panel]:
             return make_row(f"Scan ({self._describe_position(region)})", region.scan, region.restored)
 
-        rows = []
+        rows = [self.weave.panels(self.model)] if self.weave else []
         if lost := self.lost_texture:
             rows.append(mark_block(region_row(lost), lost.centre))
         if self.lattice:
@@ -431,6 +440,7 @@ class NoiseCheck(CheckResult):
             "places": [removal.window.as_json() for removal in self.removals],
             "worst_place": worst_region.window.as_json(),
             "lost_texture": None if lost is None else round(lost.fraction, 4),
+            "weave": self.weave.as_json() if self.weave else None,
         }
 
 

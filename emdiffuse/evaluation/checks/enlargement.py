@@ -18,6 +18,7 @@ from emdiffuse.evaluation.checks.answer import JUDGE_ADVICE, RESTORE_ADVICE, Che
 from emdiffuse.evaluation.checks.binned_copy import ENLARGEMENT_BASELINES, EnlargedRegion
 from emdiffuse.evaluation.checks.drawing import draw_check_picture
 from emdiffuse.evaluation.checks.pictures import enlarged_row
+from emdiffuse.evaluation.checks.weave import WEAVE_ADVICE, WEAVE_CONCLUSION, Weave
 from emdiffuse.evaluation.methods import method_phrase
 from emdiffuse.evaluation.verdict import Gain, format_percent, overall_outcome, verdict_sentence
 from emdiffuse.imaging.noise import excess_over_white
@@ -35,6 +36,7 @@ class EnlargementCheck(CheckResult):
     * regions: the tested regions; at least one.
     * pixel_size: the pixel size of the scan in nanometres, if it is known.
     * shipped: the result of the shipped model, if the user trained this one.
+    * weave: what the model invents around particles, if that is visible.
     """
 
     source: str
@@ -42,6 +44,7 @@ class EnlargementCheck(CheckResult):
     regions: tuple[EnlargedRegion, ...]
     pixel_size: float | None = None
     shipped: EnlargementCheck | None = None
+    weave: Weave | None = None
 
     def errors(self, method: str, noise_weight: float = 1.0) -> NDArray[np.float64]:
         """Return the mean squared errors of a method in all quarters of the regions.
@@ -112,12 +115,16 @@ class EnlargementCheck(CheckResult):
 
     @property
     def verdict(self) -> str:
-        """The outcome of the comparison, or "smooths" if measured detail is erased."""
+        """The outcome of the comparison, unless the model "weaves", or "smooths" measured detail away."""
+        if self.weave:
+            return "weaves"
         return "smooths" if self.erases_detail else overall_outcome(self.comparisons)
 
     @property
     def conclusion(self) -> str:
         """The first sentence of the answer: whether the model helps."""
+        if self.weave:
+            return WEAVE_CONCLUSION.format(model=self.model, source=self.source)
         if self.erases_detail:
             return f"{self.model} erases dense texture in {self.source}."
         return verdict_sentence(self.model, f"the best interpolation of {self.source}", self.comparisons)
@@ -142,6 +149,7 @@ class EnlargementCheck(CheckResult):
             *(f"The gain over {gain.rival} is {gain.amount} ({gain.interval})." for gain in others),
             f"When the image itself is enlarged, the worst place ({self._worst_position}) loses at least "
             f"{format_percent(self.lost_contrast)} of its fine contrast; the picture marks it.",
+            *([self.weave.remark] if self.weave else []),
         ]
 
     @property
@@ -149,6 +157,8 @@ class EnlargementCheck(CheckResult):
         """What to do next."""
         if self._shipped_model_advice:
             return self._shipped_model_advice
+        if self.weave:
+            return WEAVE_ADVICE
         if self.erases_detail:
             return "Look at the marked region; if its texture is tissue, restore it with `strength: 0.5`."
         if self.verdict == "better":
@@ -172,7 +182,8 @@ class EnlargementCheck(CheckResult):
         scale = len(self.worst_region.restored) // len(self.worst_region.scan)
         row = enlarged_row(f"Scan ({self._worst_position})", self.worst_region, self.model)
         pixel_size = self.pixel_size / scale if self.pixel_size else self.pixel_size
-        draw_check_picture(path, self.conclusion, [row], pixel_size)
+        rows = [row, self.weave.panels(self.model)] if self.weave else [row]
+        draw_check_picture(path, self.conclusion, rows, pixel_size)
 
     def as_json(self) -> dict[str, Any]:
         """Return the numbers and sentences as JSON data."""
@@ -184,6 +195,7 @@ class EnlargementCheck(CheckResult):
             "gain": round(self.gain, 3),
             "smooths": self.erases_detail,
             "lost_contrast": round(self.lost_contrast, 4),
+            "weave": self.weave.as_json() if self.weave else None,
             "places": [region.window.as_json() for region in self.regions],
             "worst_place": self.worst_region.window.as_json(),
         }

@@ -10,7 +10,8 @@
 * The added noise is cut from what a reference denoiser removes where the image is flattest, so it does not
   depend on the tested model. It may be weaker than the true noise, because the reference leaves some. The
   loss is computed with and without a correction for this, which gives its two limits.
-* Holes, grid bars and padding have hardly any noise, and are ignored together with their edges.
+* Holes, grid bars and padding have hardly any noise, and are ignored together with their edges. So are
+  very bright particles, whose outlines would pass for noise.
 """
 
 from collections.abc import Callable
@@ -46,6 +47,8 @@ MIN_BIN_PIXELS = 200
 """Minimum number of pixels in such a bin."""
 MIN_RELATIVE_NOISE = 0.4
 """A region is a hole if its noise is below this fraction of the typical noise."""
+MAX_RELATIVE_NOISE = 10
+"""A region holds a particle if it seems to have more than this multiple of the typical noise."""
 HOLE_EDGE_WIDTH = 12
 """Width of the edge around a hole that is ignored too, in pixels."""
 Denoiser = Callable[[Image], Image]
@@ -164,12 +167,14 @@ def measure_removal(
 
 
 def _usable_mask(roughness: Image) -> Mask:
-    """Return the mask of the pixels away from holes; `roughness` is the absolute Laplacian of the scan."""
+    """Return the mask of the pixels away from holes and particles, given the absolute Laplacian."""
     local_roughness = uniform_filter(roughness, size=5)
     typical_roughness = np.quantile(local_roughness, 0.6)
     is_quiet = local_roughness < MIN_RELATIVE_NOISE * typical_roughness
     # The erosion drops small quiet specks. The dilation restores the wide regions, and adds their edges.
     holes = maximum_filter(minimum_filter(is_quiet, size=7), size=11 + 2 * HOLE_EDGE_WIDTH)
+    is_particle = local_roughness > MAX_RELATIVE_NOISE * typical_roughness
+    holes |= maximum_filter(is_particle, size=1 + 2 * HOLE_EDGE_WIDTH)
     # If holes cover nearly everything, use the whole image after all.
     return np.asarray(~holes if holes.mean() < 0.9 else np.ones_like(holes))
 

@@ -77,6 +77,8 @@ def result_gains(result: dict[str, Any]) -> list[Gain]:
 
 def check_warning(result: dict[str, Any]) -> str | None:
     """Return the fault that a check found, if any."""
+    if result.get("weave"):
+        return "Invents a weave around particles"
     if result.get("smooths"):
         return ERASES_DETAIL
     if result.get("kind") != "removed noise":
