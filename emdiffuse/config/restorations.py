@@ -53,8 +53,8 @@ class Sampler(Section):
         ge=1,
         le=100_000,
         description="Number of samples; with 2 or more, their standard deviation is written as the "
-        "uncertainty. With fewer than 4 `steps`, the samples of a volume hardly differ, so a model with a "
-        "variance head uses that instead.",
+        "uncertainty. They change the image of a native model only with `texture`. With fewer than 4 "
+        "`steps`, the samples of a volume hardly differ, so a model with a variance head uses that instead.",
     )
     uncertainty: bool = added_field(
         False,

@@ -28,6 +28,7 @@ def unused_options[RequestType: Request](
             _unused_volume_options(decision, survey),
             _unused_denoising_options(decision),
             _unused_model_options(decision),
+            _unused_sampling_options(decision),
         )
     )
 
@@ -139,3 +140,25 @@ def _unused_model_options[RequestType: Request](decision: Decision[RequestType])
         )
     if not (request.voxel_size or request.factor):
         yield from _unused_if_set("no voxel size is given", override=request.override)
+
+
+def _unused_sampling_options[RequestType: Request](decision: Decision[RequestType]) -> UnusedOptions:
+    sampler = decision.request.sampler
+    description = read_description(decision.model)
+    if description.mean_only or (sampler.sharpen and not description.native):  # such options are refused
+        return
+    if not description.native:
+        yield from _unused_if_set(
+            "a single sample has no mean to blend with; see `--samples`",
+            texture=sampler.samples == 1 and sampler.texture not in (None, 1),
+        )
+    elif sampler.steps == 1:
+        yield from _unused_if_set(
+            "one step gives the mean; see `--steps`", samples=sampler.samples > 1, texture=sampler.texture
+        )
+    elif sampler.steps and not description.shows_sample(sampler):
+        reason = "the image is the mean; `--texture 1` shows a sample"
+        if sampler.samples == 1:
+            yield "steps", reason
+        elif description.has_reverse_process and sampler.steps > description.sampler.steps:
+            yield "steps", f"{description.sampler.steps} suffice for the map of the uncertainty, and {reason}"

@@ -32,6 +32,8 @@ def describe_steps[RequestType: Request](
     lines = [_describe_step(step, decision, request, survey) for step in decision.steps]
     if decision.filling.returned_detail and request.thickness and request.sampler.consistent is None:
         lines[-1] += "; return some of the measured detail, unless `consistent: false` is set"
+    if request.sampler.samples > 1 and not read_description(decision.model).shows_sample(request.sampler):
+        lines[-1] += "; the samples give only the uncertainty, unless `texture` is set"
     return tuple(f"{number}. {line}" for number, line in enumerate(lines, 1))
 
 

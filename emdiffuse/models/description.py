@@ -299,6 +299,9 @@ class ModelDescription(Record):
             name = self.sampler.name
         steps = sampler.steps or self._default_steps(sampler, name)
         texture = self._texture_fraction(sampler, steps)
+        if self.has_reverse_process and not self.shows_sample(sampler):
+            # The image is the mean, and the spread of samples is scaled to the predicted error in any case.
+            steps = min(steps, self.sampler.steps)
         resolved = sampler.but(name=name, steps=steps, texture=texture)
         if self.native and steps == 1:  # samples would not differ
             resolved = resolved.but(samples=1)
@@ -354,6 +357,11 @@ class ModelDescription(Record):
         # A user who sets only the steps of a native model wants to see the sample.
         wants_the_sample = self.native and sampler.samples == 1 and not sampler.sharpen
         return 1.0 if wants_the_sample else 0.0
+
+    def shows_sample(self, sampler: Sampler) -> bool:
+        """Return whether sampling changes the image, which is otherwise the mean of a native network."""
+        steps = sampler.steps or self._default_steps(sampler, self.sampler.name)
+        return not self.native or bool(sampler.sharpen or self._texture_fraction(sampler, steps))
 
     def require_variance(self) -> None:
         """Refuse a request for uncertainty without samples, unless the model has a variance head."""

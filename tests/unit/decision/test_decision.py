@@ -134,6 +134,11 @@ def test_no_pair_of_options_cancels_a_step_or_each_other(instrument, factor):
         ({"smooth_uncertainty": True, "override": True}, "override smooth_uncertainty"),
         ({"factor": 4, "override": True}, ""),
         ({"smooth_uncertainty": True, "samples": 2}, ""),
+        ({"steps": 200, "samples": 2}, "steps"),
+        ({"steps": 200, "samples": 2, "texture": 0.7}, ""),
+        ({"steps": 200}, ""),
+        ({"steps": 3, "texture": 0}, "steps"),
+        ({"steps": 1, "samples": 2}, "samples"),
         ({"denoise_first": False, "neighbours": True}, "no_denoise_first"),
         (SBF | {"model": "emdiffuse-n", "denoise_first": False, "neighbours": True}, "neighbours"),
     ],
@@ -145,6 +150,8 @@ def test_unused_options(options, unused):
 @pytest.mark.parametrize(
     ("options", "survey", "word", "mentioned"),
     [
+        ({"samples": 2}, stack(1), "only the uncertainty", True),
+        ({"samples": 2, "texture": 1}, stack(1), "only the uncertainty", False),
         (FIB, stack(4), "inverted", True),
         (FIB | {"odd_slices": "keep"}, stack(4), "inverted", False),
         (FIB | {"odd_slices": "keep"}, stack(4), "blank", True),

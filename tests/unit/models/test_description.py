@@ -146,6 +146,8 @@ def test_model_is_trained_for_all_factors_between_its_own():
         ("denoiser", {"texture": 0.5}, ("ddim", 8, 1, 0.5, "plain"), 9),
         ("denoiser", {"sharpen": 0.5}, ("ddim", 8, 1, 0, "plain"), 9),
         ("reverse", {"name": "heun", "texture": 1}, ("ddim", 8, 1, 1, "plain"), 9),
+        ("reverse", {"steps": 200, "samples": 2}, ("ddim", 8, 2, 0, "mark"), 17),
+        ("reverse", {"steps": 200, "samples": 2, "texture": 1}, ("ddim", 200, 2, 1, "plain"), 401),
         ("volume", {}, ("ddim", 1, 1, 0, "plain"), 1),
         ("corrector", {"texture": 1, "uncertainty": True}, ("ddim", 8, 1, 1, "plain"), 9),
         ("published", {"name": "ddpm", "texture": 0.5}, ("ddpm", 1000, 1, 0, "plain"), 1000),
