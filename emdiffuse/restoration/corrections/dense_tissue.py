@@ -32,7 +32,7 @@ from emdiffuse.restoration.corrections.cell_spectra import (
 )
 
 EDGE_CELLS = 2
-"""Cells that the edge of a ground affects: one holds the edge, and the next is pooled with it."""
+"""Cells beside a blank one that its edge affects: one holds the edge, and the next is pooled with it."""
 SHARP_EDGE_LEVEL = 4
 """Level of the result, relative to the typical one of the scan, from which a cell holds a sharp edge."""
 MIN_TISSUE_CELLS = 24
@@ -52,7 +52,7 @@ COARSE_TOLERANCE = 1.6
 """Excess that such a scan may lose, raised to `COARSE_EXPONENT`, if its finest band is all noise."""
 MIN_COARSE_FRACTION = 0.1
 """Fraction that it always gets back, as grainy tissue looks like noise everywhere."""
-COARSE_PLAINNESS_RANGE = (0.07, 0.5)
+COARSE_PLAINNESS_RANGE = (0.07, 0.65)
 """Its coarse power, relative to the typical one, between which a cell turns from resin into tissue."""
 DEBLURRING_ROUNDS = 2
 """Rounds of back-projection that recover the measured pixels from their enlargement."""
@@ -245,12 +245,12 @@ def _is_clear_of_resin(cells: CellPowers, typical: TypicalCell) -> Tensor:
 
     The power of single cells scatters widely. It is therefore pooled, and judged by a gentle ramp, or an even
     grain would get holes. The edge of a specimen counts as resin, or it would get a coat of noise.
+    Wider filters would reach so far beyond the halo that tiles would disagree.
     """
     low, high = COARSE_PLAINNESS_RANGE
     richness = pool_powers((cells.scan[:1] / typical.power[:1]).clamp(low / 2, 2 * high).log())
     is_resin = 1 - _ramp(richness, (log(low), log(high)))
-    is_near_resin = F.max_pool2d(is_resin, 2 * EDGE_CELLS + 1, stride=1, padding=EDGE_CELLS)
-    return 1 - pool_powers(is_near_resin)
+    return 1 - F.max_pool2d(is_resin, 3, stride=1, padding=1)
 
 
 def _has_structure(cells: CellPowers) -> Tensor:
