@@ -271,9 +271,3 @@ def without_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let denoisers remove whatever their networks take for noise."""
     for module in ("restoration.corrections.denoising", "evaluation.checks.dense_texture"):
         monkeypatch.setattr(f"emdiffuse.{module}.erased_tissue", lambda scan, *_, **__: 0 * scan)
-
-
-@pytest.fixture
-def without_second_pass(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let networks see particles of any contrast, and keep what they draw around them."""
-    monkeypatch.setattr("emdiffuse.restoration.corrections.particles.MIN_CONTRAST", 1e9)

@@ -42,12 +42,12 @@ def test_image_without_particles_is_not_restored():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("model", ["emdiffuse-n", "emdiffuse-r"])
-def test_check_reports_weave_only_without_the_second_pass(model, request, tmp_path):
+def test_check_reports_weave_only_without_the_second_pass(model, monkeypatch, tmp_path):
     def check():
         return emdiffuse.check(emdiffuse.restore(SCAN[:, 128:], model))
 
     assert check_warning(check().as_json()) is None
-    request.getfixturevalue("without_second_pass")
+    monkeypatch.setattr("emdiffuse.restoration.corrections.particles.MIN_CONTRAST", 1e9)
     result = check()
     assert "weave" in result.conclusion and "weave" in check_warning(result.as_json())
     result.save(tmp_path / "check.png")
