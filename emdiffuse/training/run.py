@@ -13,8 +13,7 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
-from dataclasses import dataclass
-from itertools import chain
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -129,6 +128,8 @@ class TrainingRun:
     _start_time: float = 0.0
     _seconds: float = 0.0
     _last_save_time: float = 0.0
+    _batches: Iterator[tuple[Batch, Tensor]] = field(init=False, repr=False)
+    _next_examples: tuple[Batch, Tensor] = field(init=False, repr=False)
 
     def resume(self) -> None:
         """Load the latest saved state of the same settings and data, if there is one."""
@@ -162,6 +163,10 @@ class TrainingRun:
             state.unused_steps = sum(rounds[:number]) - state.step
             state.stale = 0
             yield from self._validated_round()
+
+    def draw_next_examples(self) -> None:
+        """Draw the examples that `steps` yields next; every step must call this once."""
+        self._next_examples = next(self._batches)
 
     def mean_over_processes(self, local_loss: Tensor) -> float:
         """Return the loss of the whole batch, which must be finite; signals and the time are shared too."""
@@ -250,10 +255,12 @@ class TrainingRun:
         limit = max(self._last_step, state.step)
         first_step, first_second = state.round_starts[-1]
         allowed_seconds = 60 * (training.minutes or math.inf)
-        examples = batches(self.patches, self.model, ranks.part(training.batch), state.step, ranks.device)
+        self._batches = batches(
+            self.patches, self.model, ranks.part(training.batch), state.step, ranks.device
+        )
         # Fetch the first batch before the clock starts: it may need an upload, which is not training time.
         if state.step < limit:
-            examples = chain([next(examples)], examples)
+            self.draw_next_examples()
         self._start_time = time.monotonic() - state.seconds
         self._last_save_time = time.monotonic()
         steps = range(state.step, limit)
@@ -270,7 +277,7 @@ class TrainingRun:
             if reason := _stop_reason(state, training, fraction):
                 self.stop_reason = f"{reason} after {step} steps"
                 return
-            yield next(examples), fraction
+            yield self._next_examples, fraction
             if ranks.first and (estimate := timing.after(state.step)):
                 logger.info("%s", estimate)
 

@@ -105,6 +105,7 @@ def _run_steps(run: TrainingRun) -> None:
             local_loss, micro_batch_size = _backward_within_memory(
                 partial(_backward, run, examples), micro_batch_size
             )
+            run.draw_next_examples()  # while a GPU still works on the backward pass
             ranks.average_gradients(state.network)
             loss = run.mean_over_processes(local_loss)
             first_step_of_round, _ = state.round_starts[-1]
