@@ -58,11 +58,12 @@ def _choose(
     choice = chooser.complete(request)
     if not choice.partition:
         return choice
-    options = {"partition": option, "account": "--account"}
+    options = {"partition": option} if request.gpus else {"partition": option, "account": "--account"}
     verdict = chooser.trials.verdict(choice)
     if chooser.refuses(choice, verdict):
         refusal = f"SLURM refuses a trial job ({verdict.words})"
-        if advice := chooser.advice(choice, options):
+        is_given = request.partition or (request.account and not request.gpus)
+        if is_given and (advice := chooser.advice(choice, options)):
             raise ConfigError(f"{refusal}; {advice}".replace(f'set {option} to ""', f"leave {option} out"))
         logger.warning("%s; add what it needs to profiles/slurm/profile.yaml", refusal)
     elif doubt := chooser.doubt(choice, options):

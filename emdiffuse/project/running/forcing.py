@@ -130,13 +130,12 @@ def _jobs_that_would_not_notice(
 ) -> Iterator[ScheduledJob]:
     """Yield the jobs that rest on a forced restoration or download, whose hash stays the same."""
     changed = set()  # the IDs of jobs
-    for job in forced:
-        if job.rule == "restore" or _replans_faulty_result(job, folder / layout.RESULTS):
-            changed.add(f"pyramid/{job.name}")
-        elif (
-            job.rule in ("acquire", "convert") and parse_source(config.datasets[job.name].source or "").remote
-        ):
-            changed.add(f"acquire/{job.name}")
+    for each in forced:
+        if each.rule == "restore" or _replans_faulty_result(each, folder / layout.RESULTS):
+            changed.add(f"pyramid/{each.name}")
+        elif each.rule in ("acquire", "convert"):
+            source = parse_source(config.datasets[each.name].source or "")
+            changed |= {f"acquire/{each.name}"} if source.remote else set()
     if not changed:
         return
     listed = list_jobs(complete_config(config, folder=folder), folder)
@@ -148,7 +147,6 @@ def _jobs_that_would_not_notice(
             dataset = job.wildcards["dataset"]
             for plan in layout.plan(listed.results, dataset, "any").parents[1].glob("*/plan.json"):
                 names = {"dataset": dataset, "model": plan.parent.name}
+                check = layout.check(listed.results, dataset, plan.parent.name)
                 yield ScheduledJob("restore", names, [], log="")
-                yield ScheduledJob(
-                    "check", names, [str(layout.check(listed.results, *names.values()))], log=""
-                )
+                yield ScheduledJob("check", names, [str(check)], log="")

@@ -18,6 +18,8 @@ from emdiffuse.runtime.wording import join_with_or
 
 CHOSEN_FIELDS = ("partition", "account", "qos")
 """The fields of a request that the user may leave open."""
+WORDS_FOR_FIELDS = {"minutes": "time", "memory_mb": "memory", "cpus": "cpu", "constraint": "feature"}
+"""What SLURM's refusals call those fields that it does not call by their names."""
 MAX_CANDIDATES = 40
 """Most ways to complete a request that are tried."""
 LONG_JOB_MINUTES = 1440
@@ -132,7 +134,10 @@ class Chooser:
                     changes.append(f"set {setting} to at most {most}")
             elif value and self.accepts(_changed(request, key, "")):
                 changes.append(f"remove {setting}")
-        return ", or ".join(changes)
+        # If no single change is enough, go by the words of the refusal.
+        words = self.trials.verdict(request).words.lower()
+        named = [setting for key, setting in settings.items() if WORDS_FOR_FIELDS.get(key, key) in words]
+        return ", or ".join(changes) or (f"change {join_with_or(named)}" if named else "")
 
     def doubt(self, request: JobRequest, settings: Mapping[str, str]) -> str:
         """Return why a job that SLURM accepts may never start, and what to change; "" if we see no reason."""

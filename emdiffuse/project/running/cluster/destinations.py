@@ -145,6 +145,7 @@ class JobDestinations:
                 request = replace(request, partition=self.request(rule).partition, is_routed=True)
             settings = {key: f"`{name}`" for key, name in RESOURCE_NAMES.items()}
             settings["cpus"] = f"`{self.run.name_of(rule)}` under `set-threads`"
+            settings["qos"] = "`slurm-qos`" if self.invocation.slurm_settings.get("qos") else "`qos`"
             if chooser.refuses(request, verdict):
                 advice = self._advice(chooser, request, settings)
                 refusals.setdefault(advice, f"SLURM refuses the rule {rule} ({verdict.words}): {advice}")

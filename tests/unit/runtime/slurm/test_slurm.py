@@ -137,6 +137,7 @@ def test_full_queue_changes_no_account_but_a_closed_account_gives_way(university
         (JobRequest("main", cpus=17), refusing_above("cpus-per-task", 12), "set cpus to at most 12"),
         (JobRequest("main", minutes=900), refusing_above("time", 600), "set minutes to at most 600"),
         (JobRequest("main", cpus=17), refusing("sbatch"), ""),
+        (JobRequest("main"), refusing("sbatch", "Invalid qos specification"), "change qos"),
     ],
 )
 def test_advice_is_what_slurm_then_accepts(university, request_, sbatch, advice):
