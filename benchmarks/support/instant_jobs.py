@@ -59,7 +59,7 @@ def planned_jobs(checkout: Path, project: Path) -> list[Job]:
     options += ["--set-scatter", "restore=1", "stitch=1"]
     command = [sys.executable, "-m", "snakemake", "--snakefile", str(checkout / SNAKEFILE), *options]
     run = subprocess.run(command, cwd=project, capture_output=True, text=True, check=False)
-    lines = re.findall(r"emdiffuse --log \S+ --threads \d+ (.*)", run.stdout + run.stderr)
+    lines = re.findall(r"emdiffuse --log \S+ --job \S+ --threads \d+ (.*)", run.stdout + run.stderr)
     if not lines:
         raise RuntimeError(run.stdout + run.stderr)
     return [shlex.split(line) for line in lines if not line.startswith("report")]

@@ -51,6 +51,11 @@ NEARBY = 8
 Image = NDArray[np.floating]
 
 
+def save(figure: Figure, name: str) -> None:
+    """Write a figure as WebP, in which noisy tissue takes far less space than in a PNG."""
+    figure.savefig(HERE / f"{name}.webp", pil_kwargs={"quality": 88})
+
+
 def panels(rows: list[dict[str, Image]], pixel: float | None, maps: tuple[str, ...] = ()) -> Figure:
     """Return rows of labelled images with one contrast per row; the `maps` are in colour, with their own."""
     height, width = next(iter(rows[0].values())).shape
@@ -104,7 +109,7 @@ def draw_sections() -> None:
     figure = panels([{name: volume[:, y] for name, volume in volumes.items()}], SAMPLE_PIXEL)
     figure.set_figheight(figure.get_figheight() + 0.3)  # for the credit
     figure.supxlabel(THICK_CREDIT, fontsize=8)
-    figure.savefig(HERE / "sections.png")
+    save(figure, "sections")
 
 
 def long_stack() -> Image:
@@ -134,7 +139,7 @@ def draw_long_stack() -> None:
         rows.append({f"{name}, smoothed interpolation": smoothed, f"{name}, emdiffuse": restored[zs, 112]})
     figure = panels(rows, SAMPLE_PIXEL)
     figure.supxlabel(MEDULLA_CREDIT, fontsize=8)
-    figure.savefig(HERE / "long-stack.png")
+    save(figure, "long-stack")
 
 
 def draw_image() -> None:
@@ -153,7 +158,7 @@ def draw_image() -> None:
         "Slow scan": slow,
     }
     rows = [{title: image[:112, :144] for title, image in row.items()} for row in (denoising, enlarging)]
-    panels(rows, SAMPLE_PIXEL).savefig(HERE / "image.png")
+    save(panels(rows, SAMPLE_PIXEL), "image")
 
 
 def draw_neighbours() -> None:
@@ -169,7 +174,7 @@ def draw_neighbours() -> None:
     }
     top = {f"{name}, xy": volume[28, 20:76] for name, volume in volumes.items()}
     side = {f"{name}, xz": volume[:, 48] for name, volume in volumes.items()}
-    panels([top, side], SAMPLE_PIXEL).savefig(HERE / "neighbours.png")
+    save(panels([top, side], SAMPLE_PIXEL), "neighbours")
 
 
 def draw_diffusion() -> None:
@@ -186,7 +191,7 @@ def draw_diffusion() -> None:
         rows.append({title: np.asarray(image, float) for title, image in results.items()})
     figure = panels(rows, BRAIN_PIXEL)
     figure.supxlabel("Mouse brain, SEM. Computed from data of Lu et al. 2024 (MIT).", fontsize=8)
-    figure.savefig(HERE / "diffusion.png")
+    save(figure, "diffusion")
 
 
 def draw_uncertainty() -> None:
@@ -200,7 +205,7 @@ def draw_uncertainty() -> None:
         "Uncertainty, nearby": np.sqrt(gaussian_filter(np.square(spread), NEARBY)),
         "Error, nearby": np.sqrt(gaussian_filter(np.square(mean - slow), NEARBY)),
     }
-    panels([{"Restored": mean, **maps}], BRAIN_PIXEL, tuple(maps)).savefig(HERE / "uncertainty.png")
+    save(panels([{"Restored": mean, **maps}], BRAIN_PIXEL, tuple(maps)), "uncertainty")
 
 
 def draw_check() -> None:
