@@ -27,6 +27,7 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.core.boxes import intersect, relative_to, shape_of
 from emdiffuse.readers.axes import axis_letters, find_layout
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.colours import annotated_fraction, has_colour, to_grey
 from emdiffuse.readers.contents import Axis, Index, Location, as_box, named_axes
 from emdiffuse.readers.reasons import read_errors
 from emdiffuse.readers.sizes import origin_from_axes, voxel_size_from_axes
@@ -91,7 +92,17 @@ class ArraySource(Source):
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         with read_errors(self.name, "array"):
-            return self._layout.to_zyx(np.array(self._array[self._layout.region(z0, z1, y, x)], self.stored))
+            values = self._read_samples(z0, z1, y, x)
+            if values.ndim == 3:
+                return values
+            if has_colour(values):  # the whole slices must be grey images with annotations
+                _, height, width = self._layout.shape
+                for image in self._read_samples(z0, z1, slice(0, height), slice(0, width)):
+                    annotated_fraction(image)
+            return to_grey(values)
+
+    def _read_samples(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
+        return self._layout.to_zyx(np.array(self._array[self._layout.region(z0, z1, y, x)], self.stored))
 
 
 def as_source(array: Any, reading: Reading) -> Source:

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from math import prod
 from typing import Any
 
-import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Reading
@@ -89,24 +88,10 @@ class AxisLayout:
         )
 
     def to_zyx(self, values: NDArray[Any]) -> NDArray[Any]:
-        """Reorder the values of a `region` to (z, y, x).
-
-        A gray image that is stored as RGB becomes one channel; a real colour image is refused.
-        """
+        """Reorder the values of a `region` to (z, y, x), followed by the colour samples if there are any."""
         remaining = "".join(a for i, a in enumerate(self.letters) if i not in self.fixed)
         values = values.transpose([remaining.index(a) for a in "zyxs" if a in remaining])
-        if "z" not in remaining:
-            values = values[None]
-        if "s" not in remaining:
-            return values
-        has_alpha = values.shape[-1] in (2, 4)  # gray and alpha, or RGBA
-        colours = values[..., :-1] if has_alpha else values
-        if (colours != colours[..., :1]).any():
-            raise ReadFailure(
-                "this is a colour image with different red, green and blue; convert it to one grayscale "
-                "channel"
-            )
-        return np.ascontiguousarray(colours[..., 0])
+        return values if "z" in remaining else values[None]
 
 
 def axis_letters(axes: Sequence[Axis]) -> str:

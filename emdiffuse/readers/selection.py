@@ -23,6 +23,7 @@ from emdiffuse.core.boxes import intersect, relative_to
 from emdiffuse.readers.axes import AxisLayout, find_layout, require_spatial, resolve_choice
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import CANVAS_ADVICE
+from emdiffuse.readers.colours import annotated_fraction, has_colour, to_grey
 from emdiffuse.readers.contents import Axis, ChunkedArray, FileImage, Level, Location, format_shape
 from emdiffuse.readers.flat import MappedArray
 from emdiffuse.readers.reasons import ReadFailure, read_errors, warn_once
@@ -72,6 +73,7 @@ class SelectedStack(Source):
         self._array = array
         self._format_name = format_name
         self._layout = layout
+        self._annotated: set[int] = set()  # the slices whose colours are known to be annotations
         if image.space is not None:
             self.directions = Directions(
                 signs=[axis.sign for axis in axes],
@@ -100,10 +102,26 @@ class SelectedStack(Source):
                 yield relative_to(intersect(chunk, crop), crop)
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
+        values = self._read_samples(z0, z1, y, x)
+        if values.ndim == 4:  # a gray image that is stored as RGB
+            for z, samples in enumerate(values, z0):
+                if z not in self._annotated and has_colour(samples):
+                    self._require_annotations(z)
+            values = to_grey(values)
+        return values.astype(self.stored, copy=False)
+
+    def _read_samples(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         with read_errors(self.name, self._format_name):
-            values = np.asarray(self._array[self._layout.region(z0, z1, y, x)])
-        with read_errors(self._where(z0), self._format_name):
-            return self._layout.to_zyx(values).astype(self.stored, copy=False)
+            return self._layout.to_zyx(np.asarray(self._array[self._layout.region(z0, z1, y, x)]))
+
+    def _require_annotations(self, z: int) -> None:
+        """Refuse a colour image. The whole slice decides, so that all its parts are read alike."""
+        _, height, width = self._layout.shape
+        (image,) = self._read_samples(z, z + 1, slice(0, height), slice(0, width))
+        with read_errors(self._where(z), self._format_name):
+            if annotated_fraction(image):
+                warn_once("%s: it is read as grey, and its coloured pixels as annotations", self.name)
+        self._annotated.add(z)
 
     def _where(self, z: int) -> str:
         return self.name if self._layout.shape[0] == 1 else super()._where(z)

@@ -8,6 +8,7 @@ import numpy as np
 import tifffile
 from numpy.typing import NDArray
 
+from emdiffuse.readers.colours import require_annotations
 from emdiffuse.readers.reasons import ReadFailure, warn_once
 
 COLOUR_PHOTOMETRICS = (tifffile.PHOTOMETRIC.RGB, tifffile.PHOTOMETRIC.YCBCR)
@@ -17,8 +18,6 @@ ROW_FLIP_ORIENTATIONS = (3, 4, 7, 8)
 FIRST_TRANSPOSED_ORIENTATION = 5
 MAX_COLOURED_INDEX_FRACTION = 0.25
 """Maximum fraction of palette indices that may be colours."""
-MAX_COLOURED_PIXEL_FRACTION = 0.01
-"""Maximum fraction of pixels with such a colour."""
 LUMINANCE_WEIGHTS = (0.299, 0.587, 0.114)
 """Luminance weights of red, green and blue (ITU-R BT.601)."""
 
@@ -105,22 +104,22 @@ def _grey_palette(file: Path, page: Any) -> NDArray[Any]:
     """Return the grey value of each index of a palette.
 
     Zeiss reserves some indices for colours, used for annotations drawn over a grey image. A colour is
-    replaced by its luminance if almost no pixel has one.
+    replaced by its luminance if the image is grey otherwise.
     """
     colours = np.asarray(page.colormap)
     # `colours` has the shape (3, indices). An entry is grey if its red, green and blue are equal.
     values = colours[0].astype(np.uint32)
     coloured = (colours != colours[0]).any(axis=0)
     if coloured.any():
-        if coloured.mean() > MAX_COLOURED_INDEX_FRACTION:
-            fraction = 1.0  # a colour palette is refused without decoding the pixels
-        else:
-            fraction = float(coloured[page.asarray()].mean())  # of the pixels that are coloured
-        if fraction > MAX_COLOURED_PIXEL_FRACTION:
+        if coloured.mean() > MAX_COLOURED_INDEX_FRACTION:  # it is refused without decoding the pixels
             raise ReadFailure("this is a colour image (indexed); convert it to one grayscale channel")
+        indices = page.asarray()
+        drawn = indices[coloured[indices]]
+        require_annotations(colours.T[drawn], indices.size)
         values[coloured] = np.round(np.array(LUMINANCE_WEIGHTS) @ colours[:, coloured]).astype(np.uint32)
-        if fraction:
-            warn_once("%s: coloured annotations are drawn over %.2g %% of its pixels", file, 100 * fraction)
+        if drawn.size:
+            percent = 100 * drawn.size / indices.size
+            warn_once("%s: coloured annotations are drawn over %.2g %% of its pixels", file, percent)
     if page.bitspersample > 8:
         return values.astype(np.uint16)
     # A TIFF palette has 16 bits per colour, though some programs write 8. Dividing by 257 maps 65535 to 255.

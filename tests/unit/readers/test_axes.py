@@ -21,6 +21,7 @@ from emdiffuse.readers.axes import (
     require_spatial,
     resolve_choice,
 )
+from emdiffuse.readers.colours import to_grey
 from emdiffuse.readers.contents import Axis
 from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.runtime.errors import DataError
@@ -104,7 +105,7 @@ def test_grey_image_may_be_stored_in_colours_with_alpha(samples):
     stored = np.repeat(grey[..., None], samples, axis=2)
     stored[..., -1] = stored[..., -1] if samples == 3 else 255
     layout = find_layout(stored.shape, named("xys"), Reading())
-    assert layout.to_zyx(stored[layout.region(0, 1, slice(1, 3), slice(0, 4))]).tolist() == [
+    assert to_grey(layout.to_zyx(stored[layout.region(0, 1, slice(1, 3), slice(0, 4))])).tolist() == [
         grey.T[1:].tolist()
     ]
 
@@ -134,14 +135,6 @@ def test_layout_states_its_stack(letters, shape, setting, channels):
 def test_region_has_the_chosen_channel_and_all_colours():
     layout = AxisLayout("cxzys", (2, 9, 4, 8, 3), {0: 1})
     assert layout.region(1, 3, slice(2, 5), slice(4, 7)) == np.s_[1, 4:7, 1:3, 2:5, 0:3]
-
-
-@pytest.mark.parametrize("pixel", [(7, 8, 7), (7, 7, 8), (7, 7, 8, 255)])
-def test_single_coloured_pixel_is_refused(pixel):
-    stored = np.full((2, 3, len(pixel)), 7)
-    stored[1, 2] = pixel
-    with pytest.raises(ReadFailure, match="colour image"):
-        AxisLayout("yxs", stored.shape, {}).to_zyx(stored)
 
 
 def test_channels_are_listed_and_chosen_by_name():

@@ -89,6 +89,6 @@ def test_rare_colours_of_a_palette_become_their_luminance(tmp_path, caplog):
     assert palette_of(tmp_path, colours) == ([10, 20, 30, 111], np.uint8) and not caplog.messages
     palette_of(tmp_path, colours, pixels=[0] * 99 + [3])
     assert "drawn over 1 % of its pixels" in caplog.text
-    for entries, pixels in ((colours, [0] * 98 + [3]), (colours[1:], [0])):
-        with pytest.raises(ReadFailure, match=r"colour image \(indexed\)"):
+    for entries, pixels in ((colours, [0, 3]), (colours[1:], [0])):
+        with pytest.raises(ReadFailure, match="colour image"):
             palette_of(tmp_path, entries, pixels=pixels)
