@@ -47,7 +47,7 @@ WEIGHTS_FILE = "model.safetensors"
 DESCRIPTION_FILE = "model.json"
 SOURCES_FILE = "sources.json"
 MAX_INLINE_SOURCES = 100
-"""Longest list of training files that is part of ``model.json``."""
+"""Number of training files that are listed in ``model.json``."""
 
 
 class Schedule(Record):
@@ -122,7 +122,7 @@ class ModelDescription(Record):
     * published_range: whether it sees intensities as the authors scale them; see `needs_published_range`.
     * zoom: the magnification of a super-resolution model, unless it is 2.
     * denoiser, revision: parts of the hash that identifies a model in results; they have no effect on voxels.
-    * sources: raw training files; empty if they are listed separately (`training_sources`).
+    * sources: raw training files; only the first of a long list, which `training_sources` returns whole.
     * made: provenance; None for models of earlier versions.
     """
 

@@ -31,7 +31,7 @@ def write_model(directory: Path, save_weights: Callable[..., None], description:
     if separate_sources:
         sources = ",\n".join(json.dumps(source.as_json()) for source in description.sources)
         write_atomically(directory / SOURCES_FILE, f"[\n{sources}\n]\n")
-        description = description.but(sources=())
+        description = description.but(sources=description.sources[:MAX_INLINE_SOURCES])  # its own come first
     # Format the description with one line for each top-level key.
     lines = (f"  {json.dumps(key)}: {json.dumps(value)}" for key, value in description.as_json().items())
     text = "{\n" + ",\n".join(lines) + "\n}\n"

@@ -38,10 +38,10 @@ def names(folder):
 
 def test_long_list_of_sources_has_its_own_file_only_as_long_as_it_is_long(tmp_path):
     folder = tmp_path / "experiment/best"
-    for count, inline in [(500, 0), (3, 3)]:
+    for count, inline in [(500, 100), (3, 3)]:
         saved(folder, sources=[raw_file(str(n)) for n in range(count)])
         assert (len(training_sources(folder)), len(read_description(folder).sources)) == (count, inline)
-        assert (folder / "sources.json").exists() == (not inline)
+        assert (folder / "sources.json").exists() == (inline < count)
 
 
 def test_card_may_be_replaced_only_beside_a_model_of_ours_that_is_no_input(tmp_path):
