@@ -14,6 +14,7 @@ import re
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import product
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Annotated, Any
@@ -31,12 +32,12 @@ from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.config import Alignment, read_config
 from emdiffuse.config.defaults import with_training_defaults
 from emdiffuse.config.shipped import model_in_folder, model_ref
-from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.choosing import judge
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.patches.cut import cut_patches
+from emdiffuse.project.creation.adaptation import adapt
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.registration.register import register
 from emdiffuse.runtime.allocator import keep_freed_memory
@@ -168,6 +169,26 @@ def streaks(trial: Trial) -> Iterator[Row]:
     yield trial.row("emdiffuse-n on streaks", trial.gain(noisy[200::12], clean[200::12]))
 
 
+def averages(trial: Trial) -> Iterator[Row]:
+    """The first of four frames with such streaks is the input, and the average of all four the target."""
+    clean = trial.read("medulla_validation_far_250")
+    frames = with_streaks(np.stack(4 * [clean[:120:15]]))
+    trial.adapt_to_pairs(frames[0], to_uint8(frames.mean(0)))
+    yield trial.row("emdiffuse-n on averages", trial.gain(with_streaks(clean[200::12]), clean[200::12]))
+
+
+def repeated(trial: Trial) -> Iterator[Row]:
+    """Two scans of each field, with such streaks; the model restores single scans, and the means of two."""
+    clean = trial.read("medulla_validation_far_250")
+    scans = with_streaks(np.stack(2 * [clean]))
+    for scan, z in product(range(2), range(0, 120, 15)):
+        trial.write(f"scan{scan}/{z}", scans[scan, z])
+    trial.adapt(trial.folder / "raw")
+    tests = scans[:, 200::12]
+    yield trial.row("emdiffuse-n on repeated scans", trial.gain(tests[0], clean[200::12]))
+    yield trial.row("the same on their means", trial.gain(to_uint8(tests.mean(0)), clean[200::12]))
+
+
 def stacks(trial: Trial) -> Iterator[Row]:
     """Pairs of FIB-SEM stacks, with the same streaks."""
     tissue = trial.read("medulla_validation_far_250")
@@ -223,8 +244,16 @@ def anisotropic(trial: Trial) -> Iterator[Row]:
 
 TRIALS: dict[str, Callable[[Trial], Iterator[Row]]] = {
     trial.__name__: trial
-    for trial in (streaks, denoising, isotropic, anisotropic, enlarging, stacks, project)
+    for trial in (streaks, denoising, averages, repeated, isotropic, anisotropic, enlarging, stacks, project)
 }
+
+
+def count_cpu_time() -> None:
+    """Train quietly on one thread, with a limit of CPU time, so that other work does not change a result."""
+    torch.set_num_threads(1)
+    keep_freed_memory()
+    logger.setLevel(logging.ERROR)
+    bookkeeping.time = SimpleNamespace(monotonic=time.process_time)  # type: ignore[assignment]
 
 
 def main(
@@ -233,10 +262,7 @@ def main(
     trials: Annotated[Sequence[str], "names from TRIALS"] = tuple(TRIALS),
     seconds: float = 120,
 ) -> None:
-    torch.set_num_threads(1)
-    keep_freed_memory()
-    logger.setLevel(logging.ERROR)
-    bookkeeping.time = SimpleNamespace(monotonic=time.process_time)  # type: ignore[assignment]
+    count_cpu_time()
     table = Table("training", "steps", "is used", "stated", "measured", "if named")
     for name in trials:
         with temporary_folder() as folder:

@@ -10,6 +10,7 @@ a file, store or URL    one
 a folder or a pattern   one stack, if its files are consecutive slices; otherwise one for each file
                         stores, NIfTI files and each detector of TIA are taken apart from the others
 several files           those of the pattern that the shell has expanded
+the same, with frames   one for each stack of frames; single images are the frames of one field
 a folder of subfolders  those of each subfolder
 a folder of pairs       the pairs, if the command can train on them
 ======================  ===========================================================================
@@ -24,7 +25,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
-from emdiffuse.acquisition.frames.sources import open_combined
+from emdiffuse.acquisition.frames.sources import count_frames, open_combined
 from emdiffuse.config.companions import detector_of, detectors_of_scans, without_companions
 from emdiffuse.config.extensions import format_of_file
 from emdiffuse.config.reading import DEFAULT_READING, Reading
@@ -212,12 +213,17 @@ def _datasets_at_path(path: str, options: DiscoveryOptions) -> list[InputDataset
     name = parse_source(path)
     location = Path(name.path)
     has_number_placeholder = SLICE_NUMBER_WILDCARD in path and not location.exists()
-    if name.remote or name.inside or has_number_placeholder or options.reading.frames:
+    if name.remote or name.inside or has_number_placeholder:
         return [InputDataset.from_source(path)]
     if location.is_dir() and name.kind == "image":
         if options.pairs:
-            from emdiffuse.acquisition.pairs.purpose import find_pair_listings  # loads OpenCV
+            from emdiffuse.acquisition.pairs.purpose import (  # loads OpenCV
+                find_pair_listings,
+                session_folders,
+            )
 
+            if sessions := session_folders(location, options.pairs):
+                return find_datasets(sessions, options)
             if pairs := find_pair_listings(location, options.pairs):
                 return [replace(InputDataset.from_source(path), pairs=tuple(pairs))]
         return _datasets_in_folder(path, options, location) or [InputDataset.from_source(path, location)]
@@ -325,6 +331,10 @@ def _group_files(
 
     `typed_path` is the folder or pattern that the user gave for them, if any.
     """
+    if options.reading.frames:
+        if options.results != "one" and all(count_frames(file, options.reading) > 1 for file in files):
+            return [InputDataset.from_source(file, root) for file in files]
+        return [InputDataset.from_source(typed_path or pattern_for(files) or files[0], root)]
     if len(kinds := _split_by_kind(files)) > 1:
         return [dataset for group in kinds for dataset in _group_files(group, options, root=root)]
     keeps_own_name = typed_path is None or (options.results == "each" and not options.explicit)

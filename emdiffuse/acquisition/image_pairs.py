@@ -5,12 +5,14 @@
 * See `emdiffuse.stores.pairs` for the store, and `acquisition.pairs.layouts` for how files are found.
 * The voxel size is that of the fixed images; see `pairs.pixels` for how they are fitted to the moving ones.
 * Scale and type are those of the majority of pairs; others cannot be used, unless the user states a scale.
+* A target is freed of any share of its input; see `imaging.shared_noise`.
 * Every image has its own intensity range.
 """
 
 import hashlib
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any, cast
@@ -22,20 +24,23 @@ from emdiffuse.acquisition.conversion.checksums import file_checksums, require_s
 from emdiffuse.acquisition.conversion.provenance import pairs_settings
 from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
 from emdiffuse.acquisition.intensities.statistics import StackStatistics
-from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing, find_pairs
+from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing, find_fields
+from emdiffuse.acquisition.pairs.names import Roles
 from emdiffuse.acquisition.pairs.pixels import DISTINCT_PIXEL_RATIO, PairImages
 from emdiffuse.acquisition.pairs.purpose import check_sides
 from emdiffuse.config.reading import DEFAULT_READING, Reading
-from emdiffuse.config.sources import source_text
+from emdiffuse.config.sources import image_files, source_text
+from emdiffuse.imaging.shared_noise import shared_noise, without_share
 from emdiffuse.readers.state import fingerprint_files
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import atomic_folder
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger, progress
-from emdiffuse.runtime.wording import abbreviated_list
+from emdiffuse.runtime.wording import abbreviated_list, plural
 from emdiffuse.stores.array import write_plane
 from emdiffuse.stores.facts import PairField, PairsMetadata, VolumeMetadata
+from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.pairs import finish_pairs
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 from emdiffuse.stores.provenance import raw_provenance, reuse_if_current, stage_provenance
@@ -45,6 +50,8 @@ MAX_NAMES_IN_MESSAGE = 20
 """Maximum number of images or pairs that a message names."""
 SAMPLED_PAIRS = 9
 """Number of pairs from which the scale and the type are taken."""
+CERTAIN_SHARE = 0.15
+"""Share of an input in its target from which it is removed even if most other pairs have none."""
 
 
 def acquire_pairs(
@@ -59,7 +66,7 @@ def acquire_pairs(
     override: bool = False,
     scans: Sequence[str] | None = None,
     selection: Mapping[str, Sequence[str]] | None = None,
-    roles: tuple[str, str] | None = None,
+    roles: Roles | None = None,
     reading: Reading = DEFAULT_READING,
 ) -> None:
     """Convert image pairs to one store with intensity statistics and a checksum of every file.
@@ -102,7 +109,7 @@ def acquire_pairs(
     out = local_path(out)
     if scans:
         scale = 1
-    listing = find_pairs(Path(folder), pattern, scale, scans, roles, reading).select(selection or {}, folder)
+    listing = find_fields(Path(folder), pattern, scale, scans, roles, reading).select(selection or {}, folder)
     logger.info("%s: %s", folder, listing.summary())
     size: Sequence[float]
     if voxel_size is None or None in voxel_size:
@@ -140,31 +147,46 @@ def acquire_pairs(
 
     # Convert the pairs one by one.
     fields: list[PairField] = []
+    shares: list[float] = []
+    are_averages = cache(lambda: _are_mostly_averages(listing, reading))
     pages: dict[Path, list[int]] = defaultdict(list)
     first_groups: dict[str | bytes, str] = {}
     statistics = {role: StackStatistics(dtype) for role in ("moving", "fixed")}
     with atomic_folder(out, [folder, *listing.files()]) as temporary:
         for pair in progress(listing.pairs, len(listing.pairs), f"acquire {name}", "pair"):
             try:
-                images = _read_pair(pair, typical, scale, reading, None if override else size)
+                images, is_noisy = _fitted_pair(pair, typical, scale, reading, None if override else size)
             except DataError as error:
                 if not keep_going:
                     raise
                 logger.warning("%s (skipped)", error)
                 skipped[pair.name] = str(error)
                 continue
+            share = 0.0 if scans else _share_of_input(images["moving"], images["fixed"])
+            if share >= CERTAIN_SHARE or (share and are_averages()):
+                others = without_share(images["moving"], images["fixed"], share)
+                images["fixed"] = cast_to(others, dtype)
+                shares.append(share)
+                is_noisy = True
             group = f"{len(fields):04d}"
             for role, image in images.items():
                 write_plane(temporary / group / role / "0", image)
                 statistics[role].add_image(image)
-            fields.append(_pair_field(pair, group, images["fixed"], first_groups))
-            for path in (pair.moving, pair.fixed):
+            field = _pair_field(pair, group, images["fixed"], first_groups)
+            fields.append(field.but(has_noisy_target=is_noisy and not scans))
+            for path in (*image_files(str(pair.moving)), *image_files(str(pair.fixed))):
                 file_pages = pages[path]  # also records that the file is used
                 if pair.page is not None:
                     file_pages.append(pair.page)
         if not fields:
             raise DataError(f"{folder}: none of the {len(listing.pairs)} pairs can be used; see the warnings")
         logger.info("%s: %d of %d pairs can be used", name, len(fields), len(listing.pairs))
+        if shares:
+            announce(
+                "%s: in %s, the target holds %.0f %% of the input's noise, as an average that includes the "
+                "input does; that share is taken out, since a model would learn to keep it",
+                folder, plural(len(shares), "pair"), 100 * np.median(shares),
+            )  # fmt: skip
 
         # Write the metadata.
         sizes = _voxel_sizes(size, typical.ratio, integer_scale)
@@ -259,7 +281,7 @@ def typical_pair(
     errors = []
     for pair in listing.sample(SAMPLED_PAIRS):
         try:
-            images = PairImages.read((pair.moving, pair.fixed), pair.page, pair.wide, reading)
+            images = read_pair(pair, reading)
             images.at_scale(scale or images.scale, reading.crop)
         except DataError as error:
             errors.append(error)
@@ -271,14 +293,36 @@ def typical_pair(
     commonest = max(kinds, key=lambda kind: (kind[0] == scale, len(kinds[kind])))
     by_ratio = sorted(kinds[commonest], key=lambda entry: entry[0])
     _, pair = by_ratio[len(by_ratio) // 2]
-    return PairImages.read((pair.moving, pair.fixed), pair.page, pair.wide, reading)
+    return read_pair(pair, reading)
 
 
-def _read_pair(
+def read_pair(pair: PairFiles, reading: Reading) -> PairImages:
+    """Read the pixels of a pair."""
+    return PairImages.read((pair.moving, pair.fixed), pair.page, pair.wide, reading, pair.further_scans)
+
+
+def _share_of_input(scan: NDArray[Any], target: NDArray[Any]) -> float:
+    return shared_noise(scan, target) if scan.shape == target.shape else 0.0
+
+
+def _are_mostly_averages(listing: PairListing, reading: Reading) -> bool:
+    """Return whether most targets of a sample hold noise of their inputs."""
+    votes = []
+    for pair in listing.sample(SAMPLED_PAIRS):
+        with suppress(DataError):
+            images = read_pair(pair, reading)
+            votes.append(_share_of_input(*images.at_scale(images.scale, reading.crop)) > 0)
+    return 2 * sum(votes) > len(votes)
+
+
+def _fitted_pair(
     pair: PairFiles, typical: PairImages, scale: int | None, reading: Reading, size: Sequence[float] | None
-) -> dict[str, NDArray[Any]]:
-    """Read the images (y, x) of a pair; refuse unusable images and those with another `size` (z, y, x)."""
-    images = PairImages.read((pair.moving, pair.fixed), pair.page, pair.wide, reading)
+) -> tuple[dict[str, NDArray[Any]], bool]:
+    """Return the images (y, x) of a pair, and whether its target is noisy.
+
+    Unusable images are refused, and so are those with another `size` (z, y, x).
+    """
+    images = read_pair(pair, reading)
     if size is not None:
         agreed_voxel_size(images.sources[1], size, images=True)
     if images.moving.dtype != typical.moving.dtype:
@@ -288,4 +332,5 @@ def _read_pair(
         )
     if scale is None and not 1 / DISTINCT_PIXEL_RATIO <= images.ratio / typical.ratio <= DISTINCT_PIXEL_RATIO:
         raise images.scale_mismatch_error(typical.scale)
-    return dict(zip(("moving", "fixed"), images.at_scale(scale or typical.scale, reading.crop), strict=True))
+    moving, fixed = images.at_scale(scale or typical.scale, reading.crop)
+    return {"moving": moving, "fixed": fixed}, images.is_noisy

@@ -335,10 +335,14 @@ def viewing_options(
 
 @with_options(request=input_options)
 def adaptation_options(
-    context: typer.Context, *, model: StartingModelOption = DEFAULT_GAP_FILLER, request: Enhancement
+    context: typer.Context,
+    *,
+    model: StartingModelOption = DEFAULT_GAP_FILLER,
+    request: Enhancement,
+    frames: FramesOption = False,
 ) -> Enhancement:
     """Return the settings of `adapt`, which does not sample."""
-    return _apply_typed_options(context, replace(request, model=model), frames=False)
+    return _apply_typed_options(context, replace(request, model=model), frames=frames)
 
 
 def _apply_typed_options(context: typer.Context, request: Enhancement, frames: bool) -> Enhancement:

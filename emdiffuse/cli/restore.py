@@ -220,9 +220,7 @@ def adapt(
     *,
     volume: Annotated[
         str,
-        source_argument(
-            "DATA", "A folder of noisy (or coarse) and clean images, or only clean images, or volumes."
-        ),
+        source_argument("DATA", "Folders of pairs, repeated scans or frames; or clean images; or volumes."),
     ],
     more: Annotated[list[str] | None, source_argument("DATA", hidden=True)] = None,
     out: Annotated[Path, typer.Option(metavar="MODEL", help="Folder for the adapted model.")],
@@ -234,11 +232,11 @@ def adapt(
     roles: RolesOption = None,
     overwrite: OverwriteOption = False,
 ) -> None:
-    """Fine-tune a model on your own image pairs or clean images, or on a volume with gaps.
+    """Fine-tune a model on your own pairs, repeated scans or clean images, or on a volume with gaps.
 
     The starting model is kept unless the new one is clearly better on a held-out part of the data.
     """
-    from emdiffuse.enhance.adapt import adapt as run
+    from emdiffuse.project.creation.adaptation import adapt as run
 
     require_outputs(out)
     run([volume, *(more or [])], out, settings, minutes, seed, parse_roles(roles))

@@ -110,7 +110,7 @@ def _acquire(
     from emdiffuse.acquisition.conversion.provenance import ConversionSettings
     from emdiffuse.acquisition.conversion.recorded_size import keep_recorded_size
     from emdiffuse.acquisition.conversion.surveying import inspect_dataset
-    from emdiffuse.acquisition.image_pairs import acquire_pairs
+    from emdiffuse.acquisition.datasets import acquire_dataset
     from emdiffuse.project.running.data.raw_inputs import RawInput
     from emdiffuse.registration.stacks.geometry import warn_of_geometry
     from emdiffuse.runtime.files.replacing import Replacement, require_replaceable
@@ -131,21 +131,7 @@ def _acquire(
 
     # Convert the pairs, or the volume.
     if pairs is not None:
-        acquire_pairs(
-            pairs.folder,
-            ConversionSettings.of(dataset).voxel_size,
-            out,
-            name,
-            pairs.pattern,
-            pairs.keep_going,
-            pairs.scale,
-            dataset.invert,
-            ConversionSettings.of(dataset).override,
-            pairs.scans,
-            pairs.selection,
-            pairs.roles,
-            dataset.reading,
-        )
+        acquire_dataset(dataset, out, name)
     elif dataset.source is not None:
         alignment_folder = work_folder(out, "aligning")
         findings = inspect_dataset(dataset, survey and worker_slot is None, raw_input.open_source)

@@ -288,7 +288,7 @@ class Pairs(Section):
         None,
         min_length=2,
         description="Without clean images: the `{role}` names of two or more noisy scans of each field "
-        "(Noise2Noise).",
+        "(Noise2Noise). With `frames`, `[even, odd]` divides each stack of frames.",
     )
     scale: Scale | None = Field(
         None,
@@ -300,10 +300,11 @@ class Pairs(Section):
         (), description="Use only these pairs: names such as `cell_1/level_2/3`, specimens, or glob patterns."
     )
     without: tuple[str, ...] = added_field((), description="Leave out these pairs, named as in `only`.")
-    roles: tuple[str, str] | None = added_field(
+    roles: tuple[str, ...] | None = added_field(
         None,
-        description="The folder or word that marks the inputs, and that of the targets, such as `[fast, "
-        "slow]`. By default, the noisier or coarser images are the inputs.",
+        min_length=2,
+        description="The folders or words that mark the inputs, and then that of the targets, such as "
+        "`[fast, slow]`. By default, the noisier or coarser images are the inputs.",
     )
 
     @property
@@ -330,6 +331,11 @@ class Dataset(Reading):
         min_length=1,
         description="A file or store in a supported format, an array in one (file.h5:/path), a folder of "
         "numbered slices, a pattern of them (`s_{z}.tif`), or a URL.",
+    )
+    scans: tuple[str, ...] = added_field(
+        (),
+        description="If `source` is a pattern of repeated scans, such as `halves/*/cell.tif`: the folders or "
+        "words that tell them apart. They are aligned and averaged, slice by slice.",
     )
     images: bool | None = Field(
         None,
@@ -457,6 +463,11 @@ class Dataset(Reading):
         return (z, y, x) if z and y and x else None
 
     @property
+    def combines(self) -> bool:
+        """Whether several images are averaged into each slice."""
+        return bool(self.scans) or super().combines
+
+    @property
     def _is_raw_volume(self) -> bool:
         return self.source is not None and not self.images
 
@@ -466,6 +477,8 @@ class Dataset(Reading):
         keys = [key for key in self.reading.changed if key not in allowed]
         if self.float32 is True:
             keys.append("float32")
+        if self.scans:
+            keys.append("scans")
         if self.images and self.degrade is None:
             keys.append("images")
         if keys:
@@ -481,7 +494,9 @@ class Dataset(Reading):
             raise ValueError("`alignment` of separate images follows from their `instrument`; remove it")
         if self.tissue_mask and self.holds_pairs:
             raise ValueError("`tissue_mask` does not apply to image pairs; remove it")
-        if self.frames and not self.images:
+        if self.scans and (len(set(self.scans)) < 2 or self.aligned_by):
+            raise ValueError("`scans` needs two or more names, and with an `instrument`, no `images`")
+        if self.frames and self.source and not self.images:
             raise ValueError("`frames` gives a single image; also set `images: true`")
         if self.without and self.images and not self.frames:
             raise ValueError("`without` applies only to the slices of a volume; remove it")

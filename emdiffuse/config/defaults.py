@@ -1,8 +1,8 @@
 """What a model of a project is trained with, unless its entry says otherwise.
 
 A native model fine-tunes the pretrained one of its task, with small batches of small patches, which allow the
-most steps. It starts from scratch if it has ``init_from: null`` or a network of its own, or if it learns from
-repeated scans. The U-Nets, plug-ins and our own pretraining (`examples`) get nothing from here.
+most steps. It starts from scratch if it has ``init_from: null`` or a network of its own.
+The U-Nets, plug-ins and our own pretraining (`examples`) get nothing from here.
 
 No default depends on the device or on `minutes`, except for `steps`: the training would otherwise begin again
 with another profile or a longer time. ``python -m benchmarks training`` measures these settings.
@@ -69,12 +69,22 @@ def default_recipe(model: Model, is_noisy: bool) -> Recipe:
     return recipe
 
 
+def for_noisy_targets(recipe: Recipe) -> Recipe:
+    """Return a recipe without what needs clean images: simulated noise, the uncertainty and the samples."""
+    needs_clean_images = ("scan_noise", "uncertainty_share", "mean_share", "reverse_process")
+    return {
+        name: {key: value for key, value in section.items() if key not in needs_clean_images}
+        for name, section in recipe.items()
+    }
+
+
 def _self_supervised_defaults(model: Model) -> Recipe:
+    if model.is_fine_tuned:
+        return for_noisy_targets(_supervised_defaults(model))
     training: RecipeSection = {"validate_every": 100}
     if "steps" not in model.training.model_fields_set:
         training |= {"steps": steps_for_minutes(CPU_MINUTES), "minutes": CPU_MINUTES}
-    network = {} if model.training.init_from else {"blocks": 1}  # half as many allow twice as many steps
-    return {"network": network, "training": training}
+    return {"network": {"blocks": 1}, "training": training}  # half as many allow twice as many steps
 
 
 def _supervised_defaults(model: Model) -> Recipe:

@@ -18,7 +18,10 @@ ALL_CHANNELS = "all"
 """The `channel` with which detectors were combined; see `removed_keys`."""
 SELECTING_KEYS = ("series", "channel", "timepoint", "level", "axes", "crop", "raw", "step", "missing_chunks")
 """The keys that choose what is read of a source, and so no longer apply to an exported copy."""
-PAIR_READING_KEYS = ("series", "channel", "timepoint", "level", "axes", "crop", "raw", "data_bar", "without")
+PAIR_READING_KEYS = (
+    "series", "channel", "timepoint", "level", "axes", "crop", "raw", "data_bar", "without", "frames",
+    "auto_correct",
+)  # fmt: skip
 """The keys that also apply to image pairs."""
 
 

@@ -189,6 +189,12 @@ def pattern_for(files: Sequence[Path]) -> str | None:
     return None
 
 
+def pattern_covering(files: Sequence[Path]) -> str:
+    """Return a pattern that matches these images, and if possible no others."""
+    levels = zip(*(file.parts for file in files), strict=False)
+    return pattern_for(files) or Path(*map(_star_pattern, levels)).as_posix()
+
+
 def _star_pattern(names: Sequence[str]) -> str:
     """Return a pattern with a star for the part in which the names differ."""
     if len(set(names)) == 1:

@@ -74,13 +74,10 @@ DENOISER_FAULTS = {
 the pattern may be interference."""
 
 
-def judge(
-    volume: Volume, model: ModelRef, trained: Decision[Any], default: Decision[Any], needs_gain: bool = False
-) -> Verdict:
+def judge(volume: Volume, model: ModelRef, trained: Decision[Any], default: Decision[Any]) -> Verdict:
     """Return whether the steps with a `trained` model do no harm on a volume, beside the `default` ones.
 
-    If the model `needs_gain`, the slightest loss fails it. The reason has no figure, as a model's one figure
-    is that of its training.
+    The reason has no figure, as a model's one figure is that of its training.
     """
     trained_steps, default_steps = (relevant_steps(model, decision) for decision in (trained, default))
     if have_same_weights(model.folder, default_steps.model.folder, UNCERTAINTY_PREFIX):
@@ -94,7 +91,7 @@ def judge(
             return Verdict(True, "these data are too few for a test")
         if measurement is None:
             return Verdict(True, "these images have the noise of its training pairs")
-        verdict = verdict_of_test(measurement, needs_gain)
+        verdict = verdict_of_test(measurement)
         if not verdict.use_trained and _is_idle(volume, model, trained):
             return Verdict(True, "these slices are too clean to be denoised")
     return verdict
@@ -108,7 +105,7 @@ def _is_idle(volume: Volume, model: ModelRef, decision: Decision[Any]) -> bool:
     return with_noise_verdicts(draft, volume).facts.denoising is None
 
 
-def verdict_of_test(measurement: Measurement, needs_gain: bool = False) -> Verdict:
+def verdict_of_test(measurement: Measurement) -> Verdict:
     """Return whether a model has passed a test; see `judge`."""
     test = f"a test on {measurement.data}"
     if measurement.fault:
@@ -117,9 +114,8 @@ def verdict_of_test(measurement: Measurement, needs_gain: bool = False) -> Verdi
         return Verdict(False, f"it did clearly worse in {test}")
     if measurement.gain.is_clear:
         return Verdict(True, f"it did better in {test}")
-    if measurement.gain.decibels > 0:
-        return Verdict(True, f"it did better, though not clearly, in {test}")
-    return Verdict(not needs_gain, f"it did worse, though not clearly, in {test}")
+    direction = "better" if measurement.gain.decibels > 0 else "worse"
+    return Verdict(True, f"it did {direction}, though not clearly, in {test}")
 
 
 def _measurement(gain: Gain, reference: Reference, data: str, fault: str) -> Measurement:

@@ -22,6 +22,7 @@ from emdiffuse.acquisition.discovery import (
     only_source,
     with_distinct_names,
 )
+from emdiffuse.acquisition.frames.sources import count_frames
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import is_slice_file, parse_source
 from emdiffuse.decision.decision import SHIPPED_DENOISER
@@ -32,7 +33,6 @@ from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.results import default_output, has_output_suffix, is_result, output_name
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import read_description
-from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.files.manifest import is_own_folder
@@ -91,7 +91,7 @@ def assign_paths(
         return FolderJob(find_datasets(paths, DiscoveryOptions.from_request(settings, "each")), out)
 
     # Interpret the remaining paths as inputs.
-    if frames:
+    if frames and (len(paths) > 1 or not Path(paths[0]).is_dir()):
         sources = [
             data.source for data in without_results([InputDataset.from_source(path) for path in paths])
         ]
@@ -104,7 +104,8 @@ def assign_paths(
     if is_one_folder and output and _is_new_folder(output):
         datasets = find_datasets(paths, options)
         return FolderJob(datasets, output) if len(datasets) > 1 else SingleJob(datasets[0].source, output)
-    datasets = find_datasets(paths, replace(options, results="one"))
+    are_movies = frames and not output  # each of which gets its own result
+    datasets = find_datasets(paths, replace(options, results=None if are_movies else "one"))
     are_loose_images = all(is_slice_file(Path(data.source)) and not data.subfolders() for data in datasets)
     if is_one_folder and not output and len(datasets) > 1 and are_loose_images:
         return FolderJob(datasets, Path(f"{make_absolute(local_path(paths[0]))}_restored"))
@@ -157,9 +158,8 @@ def _refuse_second_scan(first: Path, second: Path) -> None:
 
 
 def _is_single_image(source: str, reading: Reading) -> bool:
-    """Return whether a file holds just one image, rather than all the frames."""
-    as_stored = reading.but(frames=False, without=())
-    return open_source(source, reading=as_stored, images=True).shape[0] == 1
+    """Return whether a source is a file with just one image, rather than all the frames."""
+    return Path(source).is_file() and count_frames(source, reading) == 1
 
 
 def enhance_several(

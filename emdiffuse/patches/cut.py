@@ -25,7 +25,7 @@ Conventions
 * The store may also hold blocks of real, thick `sections`.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import nullcontext
 from functools import cached_property
 from itertools import islice
@@ -69,6 +69,7 @@ from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.array import Array, create_array
 from emdiffuse.stores.facts import LateralPlanes, PatchMetadata, parse_metadata
+from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.pairs import holds_pairs
 from emdiffuse.stores.provenance import SourceFile, reuse_if_current, sources_as_json
 from emdiffuse.stores.volume import open_volume, read_store_metadata, write_group
@@ -135,6 +136,7 @@ def cut_patches(
         for name, path in (sections or {}).items()
     ]
     restored = [source for source in sources if isinstance(source, RestoredSource)]
+    pairs = [source for source in sources if isinstance(source, PairSource)]
     with (
         resumable_restoration(restored, out) if restored else nullcontext(),
         atomic_folder(out, stores) as temporary,
@@ -159,6 +161,7 @@ def cut_patches(
             sources=training_files,
             section_sources=section_files,
             noisy="second scan" if is_noisy else None,
+            noisy_targets=any(field.has_noisy_target for source in pairs for field in source.fields),
             measured=not is_noisy or any(source.validation_only for source in sources),
             pixels=_pixel_size_range(sources, model),
             lateral=lateral,
@@ -167,6 +170,15 @@ def cut_patches(
             published_range=bool(model.patches.published_range),
         )
         write_group(temporary, {"emdiffuse": metadata.as_json()})
+
+
+def is_cut_from(patches: Path, stores: Iterable[Path]) -> bool:
+    """Return whether a finished patch store was cut from the same raw files as some stores hold."""
+
+    def checksums(store: Path) -> set[str]:
+        return {file["sha256"] for file in read_store_metadata(store).get("sources", ())}
+
+    return is_finished(patches) and checksums(patches) == set().union(*map(checksums, stores))
 
 
 def _write_patches(store: Path, sources: list[PatchSource], origins: list[PatchOrigin]) -> None:

@@ -130,7 +130,7 @@ class _Exporter:
         source = parse_source(dataset.source or "")
         is_series = source.kind == "image" and (is_pattern(source.path) or not extension_of(source.path))
         has_images = dataset.source and dataset.images and is_series
-        if not has_images or dataset.aligned_by or dataset.frames:
+        if not has_images or dataset.aligned_by or dataset.combines:
             return []
         files = list(self.checksums)
         # Slices that are only denoised count as images too.

@@ -235,6 +235,7 @@ class PairField(Record):
     * excluded: the reason why it is not trained on, if any.
     * likeness: the gain and offset that map the fixed image's intensities to the moving one's.
     * repeats: the group of an earlier pair that shows the same tissue.
+    * has_noisy_target: whether the target is the average of a few frames, from which the input was left out.
     """
 
     group: str
@@ -245,6 +246,7 @@ class PairField(Record):
     excluded: str | None = None
     likeness: tuple[float, float] | None = added_field(None)
     repeats: str | None = added_field(None)
+    has_noisy_target: bool = added_field(False)
 
 
 class PairsMetadata(StoreMetadata):
@@ -298,6 +300,7 @@ class PatchMetadata(StoreMetadata):
     """The metadata of a patch store; see `patches.cut`.
 
     * noisy: the self-supervision scheme, if any.
+    * noisy_targets: whether some targets are known to be noisy, although the model is not self-supervised.
     * measured: whether the validation patches have ground truth.
     * section_sources: the raw files of the thick sections in the store, which its hash does not cover.
     * pixels: the range of pixel sizes, in nanometers.
@@ -321,6 +324,7 @@ class PatchMetadata(StoreMetadata):
     lateral: LateralPlanes | None = added_field(None)
     published_range: bool = added_field(False)
     zoom: Literal[3, 4] | None = added_field(None)
+    noisy_targets: bool = added_field(False)
     blocks: bool = added_field(False)
 
 

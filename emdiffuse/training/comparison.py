@@ -40,6 +40,7 @@ from emdiffuse.config.datasets import Disturbances
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.metrics.left_out import error_block_means, leave_out_grids
 from emdiffuse.imaging.noise import haar_noise
+from emdiffuse.imaging.shared_noise import noise_variance
 from emdiffuse.imaging.slabs import slab_depth
 from emdiffuse.imaging.tuning import best_sigmas
 from emdiffuse.models.inference import RestorationModel
@@ -78,6 +79,7 @@ class HeldOutTrial:
     * row_weights: (y, y); in lateral planes, the rows are averaged too.
     * denoised: in lateral planes, a denoised version of the truth.
     * noise: noise variance of a truth that consists of measured slices.
+    * is_pair: whether that noise was measured between two scans, and so can be discounted.
     """
 
     input: Volume
@@ -86,6 +88,7 @@ class HeldOutTrial:
     row_weights: NDArray[np.float64] | None = None
     denoised: NDArray[np.float64] | None = None
     noise: float = 0.0
+    is_pair: bool = False
 
     def restore(self, model: RestorationModel, sampler: Sampler) -> NDArray[np.float64]:
         """Restore the input with a model, and return the result in the shape of the truth."""
@@ -155,6 +158,11 @@ def region_trials(regions: Sequence[HeldOutRegion], model: Model, folder: Path) 
             yield _with_measured_truth(trial, region.slices) if region.slices else trial
 
 
+def with_target_noise(trial: HeldOutTrial) -> HeldOutTrial:
+    """Return the trial of a pair whose target is a noisy scan, with the variance of that noise."""
+    return replace(trial, noise=noise_variance(trial.input.array[:, :, :][0], trial.truth[0]), is_pair=True)
+
+
 def trials_along_z(regions: Sequence[HeldOutRegion], folder: Path) -> Iterator[HeldOutTrial]:
     """Yield a trial with left-out slices for each region of lateral planes that has enough intact ones."""
     for number, region in enumerate(regions):
@@ -183,6 +191,9 @@ def restoration_scores(model: RestorationModel, trials: Sequence[HeldOutTrial]) 
         truth = trial.truth if trial.denoised is None else trial.denoised
         # The share of the noise is what the error loses when it is measured against the denoised truth.
         noise.append(errors[-1] - trial.block_errors(estimate - truth))
+        if trial.is_pair:
+            known = trial.noise / trial.input.intensity.span**2
+            noise[-1] = np.minimum(known, MAX_NOISE_FRACTION * errors[-1])
     return BlockScores(np.concatenate(errors), np.concatenate(noise))
 
 

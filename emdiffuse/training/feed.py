@@ -112,7 +112,8 @@ def _augment_batch(
 
     axis = slice_axis(patches, model, step)  # None, unless the patches are side views of a volume
     # Replace some inputs by their targets, which then get simulated noise.
-    if (scan_noise := settings.scan_noise) and scan_noise.share and not patches.facts.noisy:
+    has_clean_targets = not (patches.facts.noisy or patches.facts.noisy_targets)
+    if (scan_noise := settings.scan_noise) and scan_noise.share and has_clean_targets:
         is_replaced = draws(SIMULATED_NOISE_STREAM).uniform(1, 1, 1) < scan_noise.share
         condition = torch.where(is_replaced, target, condition)
     is_clean = _is_target(condition, target)

@@ -55,3 +55,8 @@ class TrainedModel:
         save_model(folder, self.network, description)
         write_card(folder)
         back_up_model(folder)
+
+
+def keep_starting_model(folder: Path, start: Path, reason: str) -> None:
+    """Override the choice of a finished training run: in its weights, its metrics and its card."""
+    TrainedModel.read(folder).with_choice(WeightsChoice.unmeasured(reason), start).write(folder)

@@ -7,29 +7,33 @@ steps of at least 0.5 TFLOP, so that it does not wait for kernel launches. Every
 posterior mean, its variance, and samples. ``python -m benchmarks training`` measures the recipes for a CPU.
 """
 
-from math import sqrt
+from collections.abc import Callable, Iterable
+from math import ceil, sqrt
 from typing import Any, Literal
 
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import Network, Patches
+from emdiffuse.config import Model, Patches
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.defaults import (
     CPU_MINUTES,
     Recipe,
     RecipeSection,
     fine_tuning_defaults,
+    for_noisy_targets,
     steps_for_minutes,
 )
+from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import is_shipped_name, model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.imaging.noise import haar_noise, row_difference_noise_ratio
+from emdiffuse.imaging.noise import directional_noise_ratios, haar_noise, row_difference_noise_ratio
 from emdiffuse.imaging.sampling import tissue_windows
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.progress import logger
 from emdiffuse.training.starting_model import inherited_network_settings
 
 DeviceKind = Literal["cpu", "cpu with bfloat16", "gpu"]
@@ -46,6 +50,12 @@ FEWER_BLOCKS_SPEED_UP = 2
 """The same for a denoiser that lacks blocks at its coarse levels, as the pretrained one does."""
 DATA_SCALE_RANGE = (0.1, 12)
 """The amount of data scales with the training time, within these limits; the upper one bounds the store."""
+MIN_PAIRS = 8
+"""Number of pairs that are taken however short the time is, so that two fields can be held out."""
+SECONDS_PER_PAIR = 4
+"""Training time for each pair that is taken; registering a small one takes about a second."""
+CPU_PIXELS_PER_SECOND = 100_000
+"""A generous bound on the pixels that a CPU trains on in a second."""
 NOISE_WINDOW_COUNT = 8
 """Number of windows in which the noise of a volume is measured."""
 NOISE_WINDOW_SIDE = 256
@@ -59,11 +69,14 @@ def local_cpu_kind() -> DeviceKind:
     return "cpu with bfloat16" if machine.has_native_bfloat16() else "cpu"
 
 
-def fine_tuning_recipe(task: str, start: str, device: DeviceKind, side: int = 0) -> Recipe:
+def fine_tuning_recipe(
+    task: str, start: str, device: DeviceKind, side: int = 0, is_noisy: bool = False
+) -> Recipe:
     """Return the sections `patches`, `augmentation`, `network` and `training` for fine-tuning a native model.
 
     * start: name or folder of the starting model.
     * side: the shortest side of the training images, in pixels.
+    * is_noisy: whether the targets are repeated scans.
     """
     description = read_description(model_folder(start))
     inherited = inherited_network_settings(start)
@@ -84,7 +97,7 @@ def fine_tuning_recipe(task: str, start: str, device: DeviceKind, side: int = 0)
         has_mean = bool(inherited.get("mean"))  # without it, a reverse process would start from scratch
         recipe["network"]["reverse_process"] = has_mean
         recipe["training"]["mean_share"] = 0.75 if has_mean else 1.0
-    return recipe
+    return for_noisy_targets(recipe) if is_noisy else recipe
 
 
 def _fit_to_gpu(recipe: Recipe, start: ModelDescription, side: int) -> None:
@@ -102,20 +115,6 @@ def _fit_to_gpu(recipe: Recipe, start: ModelDescription, side: int) -> None:
     del recipe["training"]["steps"]
 
 
-def self_supervised_recipe(start: str | None, device: DeviceKind, side: int = 0) -> Recipe:
-    """Return the sections for a denoiser of repeated scans, from scratch if there is no `start`."""
-    patches: RecipeSection = {"size": 64}
-    training: RecipeSection = {"validate_every": 100}
-    network: RecipeSection = {"blocks": 1}  # half as many blocks allow twice as many steps
-    if device == "gpu":
-        patches, training = gpu_settings(side)
-        network = {"blocks": Network().blocks}
-    if start is not None:
-        network = {} if is_shipped_name(start) else inherited_network_settings(start) | {"mean": None}
-        training = {"init_from": start, **training}
-    return {"patches": patches, "network": network, "training": training}
-
-
 def fit_to_time_budget(recipe: Recipe, device: DeviceKind, minutes: float | None = None) -> Recipe:
     """Return a recipe whose steps and amount of data follow from its time.
 
@@ -130,6 +129,37 @@ def fit_to_time_budget(recipe: Recipe, device: DeviceKind, minutes: float | None
     scale = float(np.clip((minutes or default_minutes) / default_minutes, *DATA_SCALE_RANGE))
     patches["limit"] = round(scale * patches.get("limit", Patches().limit))
     return recipe | {"patches": patches, "training": training}
+
+
+def with_earlier_recipe(model: Model, earlier: dict[str, Any], name: object) -> Model:
+    """Return a model with the recipe of an `earlier` training of its task, so that this one continues.
+
+    The time limit, the seed and the starting model stay those of `model`.
+    """
+    if earlier["task"] != model.task:
+        return model
+    recipe = {section: earlier[section] for section in ("patches", "augmentation", "network", "training")}
+    own_keys = {"minutes", "seed", "init_from"}
+    if recipe["training"].get("minutes") != model.training.minutes:
+        own_keys.add("steps")
+    recipe["training"] = recipe["training"] | model.training.model_dump(include=own_keys)
+    continued = parse(Model, model.model_dump(mode="json") | recipe, str(name))
+    if model.patches.limit > 2 * continued.patches.limit:
+        logger.warning(
+            "%s: its training continues with the patches that were cut for less time; to use more of the "
+            "data, begin anew with another `--out`",
+            name,
+        )
+    return continued
+
+
+def usable_pair_count(minutes: float, pixels: int, device: DeviceKind) -> int:
+    """Return how many pairs a training run can use in its time; `pixels` is the size of one pair."""
+    seconds = 60 * minutes
+    count = seconds / SECONDS_PER_PAIR
+    if device != "gpu":
+        count = min(count, seconds * CPU_PIXELS_PER_SECOND / pixels)
+    return max(ceil(count), MIN_PAIRS)
 
 
 def gpu_settings(side: int) -> tuple[RecipeSection, RecipeSection]:
@@ -154,6 +184,19 @@ def measure_disturbances(volume: Voxels, thick: bool, training: Voxels | None = 
 def is_noisy(images: Voxels) -> bool:
     """Return whether images are too noisy to be the targets of a denoiser."""
     return row_difference_noise_ratio(_tissue_images(images)) > MAX_CLEAN_NOISE_RATIO
+
+
+def noise_comparison(inputs: Iterable[NDArray[Any]]) -> Callable[[Voxels], bool]:
+    """Return a test of whether a noise would be unfamiliar to a denoiser of these inputs (y, x)."""
+    ratios = directional_noise_ratios(image for each in inputs for image in _tissue_images(each[None]))
+    noise = np.quantile(ratios, (0.1, 0.9), axis=0).T.tolist() if len(ratios) else None
+    trained = read_description(model_folder(shipped_model_for("emdiffuse-n"))).but(input_noise=noise)
+
+    def is_unfamiliar(volume: Voxels) -> bool:
+        own = directional_noise_ratios(_tissue_images(volume))
+        return bool(len(own) and trained.input_noise_warning(np.median(own, axis=0)))
+
+    return is_unfamiliar
 
 
 def _tissue_images(volume: Voxels) -> list[NDArray[Any]]:

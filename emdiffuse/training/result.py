@@ -65,6 +65,7 @@ from emdiffuse.training.comparison import (
     restoration_scores,
     sample_errors,
     trials_along_z,
+    with_target_noise,
 )
 from emdiffuse.training.convergence import assess_convergence
 from emdiffuse.training.feed import draw_batch
@@ -193,6 +194,8 @@ class _ModelComparison:
         self.published = model.network.architecture in ("unet", "unet3d")  # which are too slow for regions
         self.regions = [] if self.published else read_regions(patches.path)[::step]
         self.trials = list(region_trials(self.regions, model, work))
+        if patches.facts.noisy_targets or not patches.facts.measured:
+            self.trials = [with_target_noise(trial) for trial in self.trials]
 
     def choose(
         self, network: nn.Module, description: ModelDescription

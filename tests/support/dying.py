@@ -11,8 +11,8 @@ from learning import train_briefly
 from pytest import MonkeyPatch
 
 from emdiffuse.config import Model
-from emdiffuse.enhance import adapt
 from emdiffuse.enhance.one_file import Enhancement
+from emdiffuse.project.creation import adaptation
 from emdiffuse.training import train as training
 
 
@@ -25,7 +25,7 @@ def fork_server():
     context.set_forkserver_preload(
         [
             "emdiffuse.cli",
-            "emdiffuse.enhance.adapt",
+            "emdiffuse.project.creation.adaptation",
             "emdiffuse.restoration.output.stitch",
             "emdiffuse.restoration.running.worker",
             "emdiffuse.training.train",
@@ -60,10 +60,8 @@ def adapt_and_die(source: Path, out: Path, model: Path, place: str) -> None:
     def kill(*_, **__):
         os.kill(os.getpid(), signal.SIGKILL)
 
-    if place == "acquire":
-        adapt.OpenedInput.acquire = kill  # type: ignore[method-assign]
-    elif place in ("cut_patches", "train_locally"):
-        setattr(adapt, place, kill)
+    if place in ("acquire_dataset", "cut_patches", "train_locally"):
+        setattr(adaptation, place, kill)
     elif place == "removal":
         remove = shutil.rmtree
         trained = out.with_name(f".{out.name}.adapting") / "model"
@@ -78,4 +76,4 @@ def adapt_and_die(source: Path, out: Path, model: Path, place: str) -> None:
             return kill() if str(target).endswith(place) else replace(self, target)
 
         Path.replace = renamed  # type: ignore[method-assign]
-    adapt.adapt(source, out, Enhancement(model, voxel_size=(60, 10, 10), device="cpu"))
+    adaptation.adapt(source, out, Enhancement(model, voxel_size=(60, 10, 10), device="cpu"))

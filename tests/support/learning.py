@@ -59,7 +59,7 @@ def skip_training(monkeypatch, result):
         write_json(best / "metrics.json", metrics)
         TrainedModel.read(best).write(best)
 
-    monkeypatch.setattr("emdiffuse.enhance.adapt.train_locally", train)
+    monkeypatch.setattr("emdiffuse.project.creation.adaptation.train_locally", train)
 
 
 def weights(experiment):

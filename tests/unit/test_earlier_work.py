@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from emdiffuse.enhance.earlier_adaptations import predates_recorded_settings, read_original_recipe
 from emdiffuse.evaluation.earlier_forms import upgrade_check
 from emdiffuse.project.running.earlier_runs import back_up_plans, require_continuable
 from emdiffuse.runtime.errors import ConfigError
@@ -17,14 +16,6 @@ def write(path, content):
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(json.dumps(content))
     return path
-
-
-def test_recipe_of_an_adaptation_is_read_from_its_provenance(tmp_path):
-    made = stage_provenance("train", "", {"a": 1}, stage_provenance("patches", "", {"size": 32, "b": 2}))
-    assert read_original_recipe(tmp_path / "run.json") == {}
-    write(tmp_path / "run.json", {"made": made.as_json()})
-    assert read_original_recipe(tmp_path / "run.json") == {"a": 1, "patches": {"size": 32}}
-    assert [predates_recorded_settings(keys) for keys in (None, [], ["settings"])] == [False, True, False]
 
 
 def test_old_checks_get_the_current_keys():

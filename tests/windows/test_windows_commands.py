@@ -22,7 +22,7 @@ from learning import train_briefly
 
 import emdiffuse
 from emdiffuse.acquisition.samples import fast_scan, isotropic_volume
-from emdiffuse.enhance import adapt
+from emdiffuse.project.creation import adaptation
 from emdiffuse.runtime import system
 
 
@@ -67,7 +67,7 @@ def test_adapt_writes_a_model_at_the_longest_path_that_it_accepts(folder, capsys
     train_briefly(monkeypatch, steps=1)
     tifffile.imwrite("volume.tif", isotropic_volume().values[:25:6, :72, :36])
     command = "adapt volume.tif --model vemdiffuse --voxel-size 60,10,10 --out"
-    longest = system.MAX_PATH_LENGTH - adapt.NESTED_PATH_LENGTH - len("/.modèle.adapting")
+    longest = system.MAX_PATH_LENGTH - adaptation.NESTED_PATH_LENGTH - len("/.modèle.adapting")
     with tempfile.TemporaryDirectory() as name:  # whose path is shorter than that of the test's folder
         deep = Path(name, "d" * (longest - len(name) - 1))
         assert run(command, f"{deep}d/modèle") == 1

@@ -96,6 +96,7 @@ DATASETS: dict[str, tuple[Values, Any]] = {
     "missing_chunks": ({**GAPS, "source": "levels.zarr"}, "fill"),
     "nan": ({**GAPS, "source": "float.tif"}, "mask"),
     "source": (GAPS, "other.tif"),
+    "scans": ({**SCANS, "source": "scan_*.tif", "scans": ["a", "b"]}, ["a", "c"]),
     "images": (SCANS, True),
     "voxel_size.z": (GAPS, 40),
     "voxel_size.y": (GAPS, 10.005),
@@ -359,6 +360,10 @@ def write_raw(folder: Path, specimen: NDArray[np.uint8]) -> None:
         "damage": np.pad(np.ones((1, 6, 6), np.uint8), [(2, 2), (13, 13), (13, 13)]),
         "frames": np.random.default_rng(0).normal(specimen[[0] * 5, :64, :64], 5).astype(np.float32),
         "float": thin.astype(np.float32),
+        **{
+            f"scan_{name}": np.random.default_rng(seed).normal(specimen[:5, :64, :64], 5).astype(np.float32)
+            for seed, name in enumerate("abc")
+        },
     }
     for name, values in stacks.items():
         tifffile.imwrite(folder / f"{name}.tif", np.ascontiguousarray(values))

@@ -62,7 +62,7 @@ def test_demo_leads_with_its_volume_and_shows_each_task_with_its_gain(tmp_path, 
         assert side_view["width"] / side_view["height"] == pytest.approx(184 / 96, rel=0.02)
 
 
-@pytest.mark.exhaustive  # the demo has three of the tasks, and `test_adapt` the fourth
+@pytest.mark.exhaustive  # the demo has three of the tasks, and `test_adaptation` the fourth
 def test_all_four_tasks_beat_a_classical_method(tmp_path, samples, commands):
     run_on_samples("four-tasks.yaml", tmp_path, samples, commands)
     tables = list(tmp_path.glob("results/evaluation/*/*.csv"))

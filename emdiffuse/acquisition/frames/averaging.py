@@ -107,12 +107,16 @@ class _FrameReader:
     """Reads frames together with the mask of their measured pixels; rejects blank and duplicate ones.
 
     * correct: whether defects are looked for.
+    * quiet: whether the alignment shows no progress, being a small part of other work.
     * rejected, usable: the reason for each rejected frame by its number, and the numbers of the others.
     * overlay: the mask of burnt-in labels and scale bars.
     """
 
-    def __init__(self, read: Callable[[int], Image], numbers: Sequence[int], correct: bool) -> None:
+    def __init__(
+        self, read: Callable[[int], Image], numbers: Sequence[int], correct: bool, quiet: bool
+    ) -> None:
         self._read = read
+        self.quiet = quiet
         self.correct = correct
         self.rejected: dict[int, str] = {}
         digests: set[bytes] = set()
@@ -181,14 +185,14 @@ def _uniform_regions(equal: Mask, side: int) -> Mask:
 
 
 def average_frames(
-    read: Callable[[int], Image], numbers: Sequence[int], correct: bool = True
+    read: Callable[[int], Image], numbers: Sequence[int], correct: bool = True, quiet: bool = False
 ) -> FrameAverage | None:
     """Average the frames with the given numbers; return None unless at least two show the same field.
 
     `read` returns a frame as float32, with NaN where it has no data. Without `correct`, no defects are
     looked for, and only frames that cannot be aligned are rejected.
     """
-    frames = _FrameReader(read, numbers, correct)
+    frames = _FrameReader(read, numbers, correct, quiet)
     usable = frames.usable
     anchor = _find_anchor(frames, usable)
     if anchor is None:
@@ -280,7 +284,7 @@ def _align_frames(
     expected = NO_DISPLACEMENT.shift
     # The frames after the anchor come first, and then those before it.
     others = sorted(set(numbers) - {anchor}, key=lambda number: (number < anchor, number))
-    for number in progress(others, len(others), "aligning frames", "frame"):
+    for number in others if frames.quiet else progress(others, len(others), "aligning frames", "frame"):
         template = mean.image
         frame, measured = frames.read(number)
 

@@ -31,7 +31,8 @@ MIN_INTEGER_STD = 4.0
 """An average with a smaller standard deviation, as of electron counts, is not rounded but kept as float32."""
 
 
-def _require_min_size(source: Source) -> None:
+def require_min_size(source: Source) -> None:
+    """Refuse images that are too small to be aligned."""
     if min(side.stop for side in source.valid) < MIN_IMAGE_SIDE:
         raise DataError(
             f"{source.name}: the images are too small to be compared; give at least {MIN_IMAGE_SIDE} x "
@@ -52,7 +53,7 @@ class AveragedFrames(SourceView):
         self.wrap(stacks[0])
         self.files = list(dict.fromkeys(file for stack in stacks for file in stack.files))
         self.compute_fingerprint = lambda: b"".join(stack.metadata for stack in stacks)
-        _require_min_size(stacks[0])
+        require_min_size(stacks[0])
         _require_compatible(stacks)
         frames = [(stack, z) for stack in stacks for z in range(stack.shape[0])]
 

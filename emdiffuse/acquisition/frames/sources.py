@@ -1,20 +1,25 @@
 """Open paths and arrays as sources, and with `frames` align and average the repeated scans of one field."""
 
+import os
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from emdiffuse.acquisition.pairs.names import role_of
 from emdiffuse.config import Dataset
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.config.removed_keys import removed_key_error
+from emdiffuse.config.sources import pattern_for, source_files
 from emdiffuse.readers import open_array, open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.progress import silence_logging
 
 
 def open_combined(
     data: Any, reading: Reading, repair: bool = False, images: bool = False, canvas: bool = False
 ) -> Source:
-    """Open a path, URL or array; with `reading.frames` also a list of them, one for each frame.
+    """Open a path, URL or array; with `reading.frames` also a list of them, one for each frame or scan.
 
     `repair`, `images` and `canvas` are passed on to `readers.open_source`.
     """
@@ -36,19 +41,55 @@ def open_combined(
     stacks = [
         _open_stack(item, as_stored, repair=False, images=True) for item in (data if is_list else [data])
     ]
+    if len(stacks) > 1 and all(stack.shape[0] > 1 and not stack.frames for stack in stacks):
+        return _open_scans(data, reading.but(frames=False), repair, images)
     return AveragedFrames(stacks, reading)
+
+
+def files_of_scans(pattern: str, scans: Sequence[str]) -> list[list[Path]]:
+    """Return the files of each of the `scans`: the folders or words by which a pattern's files differ."""
+    files = source_files(pattern)
+    folder = os.path.commonpath([file.parent for file in files])
+    roles = {file: role_of(file.relative_to(folder).as_posix(), scans) for file in files}
+    return [[file for file in files if roles[file] == scan] for scan in scans]
+
+
+def open_repeated(pattern: str, scans: Sequence[str], reading: Reading, repair: bool, images: bool) -> Source:
+    """Open the average of the `scans` among the files of a pattern."""
+    sources = [pattern_for(own) if own[1:] else own[0] for own in files_of_scans(pattern, scans) if own]
+    if len(sources) < 2 or None in sources:
+        raise DataError(f"{pattern}: its files are not named after the scans {list(scans)}; correct `scans`")
+    source = _open_scans(sources, reading, repair, images)
+    source.name = pattern
+    return source
+
+
+def _open_scans(scans: Sequence[Any], reading: Reading, repair: bool, images: bool) -> Source:
+    from emdiffuse.acquisition.frames.scans import AveragedScans  # imports OpenCV
+
+    return AveragedScans([open_combined(scan, reading, repair, images) for scan in scans], reading)
 
 
 def open_dataset(dataset: Dataset) -> Source:
     """Open the `source` of a dataset."""
-    return open_combined(
-        dataset.source, dataset.reading, dataset.repairs_slices, bool(dataset.images), dataset.on_canvas
-    )
+    options = (dataset.reading, dataset.repairs_slices, bool(dataset.images))
+    if dataset.source and dataset.scans:
+        return open_repeated(dataset.source, dataset.scans, *options)
+    return open_combined(dataset.source, *options, dataset.on_canvas)
 
 
 def open_pair_image(path: Path, reading: Reading) -> Source:
     """Open a file of an image pair, without the options that select the same part of both files."""
-    return open_combined(path, reading.but(crop=None, without=()), images=True)
+    return open_combined(path, reading.but(crop=None, without=(), frames=False), images=True)
+
+
+def count_frames(path: Path | str, reading: Reading) -> int:
+    """Return the number of images at a path; 1 if it is unreadable, which is reported when it is read."""
+    try:
+        with silence_logging():
+            return open_pair_image(Path(path), reading).shape[0]
+    except DataError:
+        return 1
 
 
 def _open_stack(data: Any, reading: Reading, repair: bool, images: bool, canvas: bool = False) -> Source:

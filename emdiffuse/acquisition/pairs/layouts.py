@@ -1,8 +1,8 @@
-"""Find image pairs in folders: which file is which image of which field.
+"""Turn a folder and its reading options into fields, for `init`, `adapt` and a configuration alike.
 
-A *pair* is two images of one *field* of view: a noisy or coarse input ("moving") and a clean target
-("fixed"). A *role* is the folder or word in a path that says which of the two an image is. A *layout* is a
-way of naming the files.
+A *field* of view has one or more noisy or coarse *scans*, and perhaps a clean *target*. A model is trained on
+*pairs* of its images: an input ("moving"), and the target or another scan ("fixed"). A *role* is the folder
+or word in a path that says which of these an image is. A *layout* is a way of naming the files.
 
 * Hidden files and folders, and the case of extensions, are ignored.
 * A *pattern* names the files below a folder with placeholders: ``{role}`` (which image of the pair, by one
@@ -13,13 +13,16 @@ way of naming the files.
 * In a dwell-time series (``<region>/<stem>_<number>.tif``) all numbers but the highest are noisy images of
   one field, and the highest is the clean one. The images must confirm this, since slices are numbered too.
 * If no scan is clean, the names of the noisy scans (`scans`) take the place of ``{role}``.
+* Either side of a pair may be a stack of frames, and such a stack alone gives a pair; see `frames.movies`.
 * If the stems of a region end in magnifications (``Brain__2w``, ``Brain__4w``), the clean image has the
   highest. For denoising, the noisy images have the same magnification; for super-resolution, half of it: they
   show twice the field, with the clean one in the middle.
 """
 
 import os
+import posixpath
 import re
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
@@ -28,7 +31,8 @@ from math import ceil
 from pathlib import Path
 from typing import NamedTuple
 
-from emdiffuse.acquisition.pairs.names import InputSide, Roles, files_by_field, possible_roles
+from emdiffuse.acquisition.frames.sources import count_frames
+from emdiffuse.acquisition.pairs.names import InputSide, Roles, files_by_field, numbered_scans, possible_roles
 from emdiffuse.acquisition.pairs.words import (
     INPUT_WORDS,
     TARGET_WORDS,
@@ -41,7 +45,7 @@ from emdiffuse.config import Dataset
 from emdiffuse.config.companions import without_companions
 from emdiffuse.config.extensions import PICTURE_EXTENSIONS, SUFFIXES
 from emdiffuse.config.reading import DEFAULT_READING, Reading
-from emdiffuse.config.sources import is_slice_file
+from emdiffuse.config.sources import image_files, is_slice_file
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.own_files import DERIVED_NAME, without_own_files
@@ -59,6 +63,8 @@ MAX_LAYOUTS_TRIED = 6
 """Number of possible layouts whose images are compared."""
 SAMPLED_PAIRS = 3
 """Number of pairs that are compared for each layout."""
+HALVES = ("even", "odd")
+"""The `scans` of a stack of frames."""
 
 
 class NoPairsError(DataError):
@@ -74,18 +80,15 @@ class EqualScansError(DataError):
 
     def __init__(self, folder: Path, scans: Sequence[str]) -> None:
         super().__init__(
-            f"{folder}: {' and '.join(map(repr, scans))} show the same fields with the same noise; to train "
-            "on repeated scans, use a project with `pairs.scans`, as `emdiffuse init` writes it, or if one "
-            f"side is the target after all, name it second, as in `roles: {list(scans[:2])}`"
+            f"{folder}: {' and '.join(map(repr, scans))} show the same fields with the same noise; name them "
+            "in `pairs.scans` if they are repeated scans, or if one side is the target after all, name it "
+            f"second, as in `roles: {list(scans[:2])}`"
         )
         self.scans = tuple(scans)
 
 
 class DetectorsError(DataError):
     """Raised if the two `roles` of a listing seem to be detectors that recorded the same scan."""
-
-    def __init__(self, folder: Path, listing: PairListing, roles: Sequence[str]) -> None:
-        super().__init__(detectors_message(folder, listing, roles))
 
 
 def detectors_message(folder: Path, listing: PairListing, roles: Sequence[str]) -> str:
@@ -113,6 +116,7 @@ class PairFiles:
     * field: the name of the field of view, which other pairs may show at other levels.
     * page: the index of the images, if both files are stacks.
     * wide: whether the moving image may show twice the field, with the fixed one in the middle.
+    * further_scans: the other inputs of the field, if the target may be the average of all.
     """
 
     name: str
@@ -123,6 +127,15 @@ class PairFiles:
     field: str
     page: int | None = None
     wide: bool = False
+    further_scans: tuple[Path, ...] = ()
+
+
+class Field(NamedTuple):
+    """The files of a field of view; a pair of stacks counts as one."""
+
+    name: str
+    scans: tuple[Path, ...]
+    target: Path | None
 
 
 @dataclass(frozen=True)
@@ -139,13 +152,28 @@ class PairListing:
     roles: Roles | None = None
     scans: tuple[str, ...] | None = None
 
+    @property
+    def fields(self) -> list[Field]:
+        """The fields that the pairs show."""
+        pairs_of_fields = defaultdict(list)
+        for pair in self.pairs:
+            name = pair.field if pair.page is None else pair.field.rpartition("/")[0]
+            pairs_of_fields[name.strip("/")].append(pair)
+        fields = []
+        for name, pairs in pairs_of_fields.items():
+            target = None if self.scans else pairs[0].fixed
+            files = dict.fromkeys(path for pair in pairs for path in (pair.moving, pair.fixed))
+            fields.append(Field(name, tuple(path for path in files if path != target), target))
+        return fields
+
     def sample(self, count: int) -> tuple[PairFiles, ...]:
         """Return up to `count` pairs, spread evenly."""
         return self.pairs[:: ceil(len(self.pairs) / count)]
 
     def files(self) -> list[str]:
         """Return all files of the pairs."""
-        return sorted({str(path) for pair in self.pairs for path in (pair.moving, pair.fixed)})
+        paths = {path for pair in self.pairs for path in (pair.moving, pair.fixed, *pair.further_scans)}
+        return sorted(str(file) for path in paths for file in image_files(str(path)))
 
     def select(self, selection: Mapping[str, Sequence[str]], folder: Path | str) -> PairListing:
         """Return the pairs that match the selection's list ``only``, and not its list ``without``."""
@@ -211,20 +239,20 @@ def is_numbered_stack(folder: Path, names: list[str], reading: Reading) -> bool:
     if len(names) < 2 or not _are_slices(names) or PUBLISHED_NAME_ENDING.search(Path(names[0]).stem):
         return False
     # two stacks, such as 1us.tif and 30us.tif, may be a pair
-    return len(names) > 2 or _page_count(folder / names[0], reading) == 1
+    return len(names) > 2 or count_frames(folder / names[0], reading) == 1
 
 
 def dataset_pairs(dataset: Dataset) -> PairListing:
     """Return the pairs that a dataset selects."""
     pairs = dataset.pairs
     assert pairs is not None
-    listing = find_pairs(
+    listing = find_fields(
         Path(pairs.folder), pairs.pattern, pairs.scale, pairs.scans, pairs.roles, dataset.reading
     )
     return listing.select(pairs.selection, pairs.folder)
 
 
-def find_pairs(
+def find_fields(
     folder: Path,
     pattern: str | None = None,
     scale: int | None = None,
@@ -234,7 +262,7 @@ def find_pairs(
     pair_detectors: bool = True,
     pair_numbers: bool = True,
 ) -> PairListing:
-    """Find the image pairs below a folder, sorted by name.
+    """Find the fields below a folder, and their pairs, sorted by name.
 
     * pattern: how the files are named; by default the layout is detected.
     * scale: in series with several magnifications, 1 for denoising pairs and 2 for super-resolution pairs.
@@ -250,7 +278,7 @@ def find_pairs(
     if not files:
         raise NoPairsError(f"{folder}: there are no images here; check the path")
     if scans is not None:
-        listing = _pair_repeated_scans(folder, files, pattern, scans)
+        listing = _pair_repeated_scans(folder, files, pattern, scans, reading)
     elif pattern is not None:
         words = _role_words(roles) if roles else (INPUT_WORDS, TARGET_WORDS)
         listing = _pair_by_pattern(folder, files, pattern, words)
@@ -263,12 +291,12 @@ def find_pairs(
         listing = _pair_by_roles(folder, files, roles)
         if not listing.pairs:
             raise NoPairsError(
-                f"{folder}: no two names differ only in '{roles[0]}' and '{roles[1]}' (the first is "
+                f"{folder}: no two names differ only in '{roles[0]}' and '{roles[-1]}' (the first is "
                 f"{files[0]}); correct `roles`"
             )
     else:
         listing = _detect_layout(folder, files, scale, reading, pair_detectors, pair_numbers)
-    return _split_into_pages(listing, reading)
+    return listing if reading.frames else _split_into_pages(listing, reading)
 
 
 def _detect_layout(
@@ -337,8 +365,9 @@ def _pair_by_content(
     }
 
     clear, unclear = _judge_candidates(candidates, len(files), reading)
-    if len(clear) == 1:
-        return _pair_by_roles(folder, files, clear[0])
+    inputs, targets = ({roles[side] for roles in clear} for side in (0, 1))
+    if len(targets) == 1 and (len(inputs) == 1 or any(inputs.issuperset(roles) for roles in unclear)):
+        return _pair_by_roles(folder, files, (*sorted(inputs, key=natural_key), *targets))
 
     # No single pairing stands out, so explain why.
     if clear:
@@ -350,11 +379,11 @@ def _pair_by_content(
         )
     if detectors:
         roles, listing = next(iter(detectors.items()))
-        raise DetectorsError(folder, listing, roles)
+        raise DetectorsError(detectors_message(folder, listing, roles))
     if unclear:
         # a third scan is paired with one of the first two
         scans = {role for roles in unclear if not set(roles).isdisjoint(unclear[0]) for role in roles}
-        raise EqualScansError(folder, sorted(scans, key=natural_key))
+        raise EqualScansError(folder, numbered_scans(files) or sorted(scans, key=natural_key))
     message = (
         f"{folder}: these files match no known layout of image pairs that show the same field (the first is "
         f"{files[0]}); give partners the same name and number of pages, or describe it by `pattern`"
@@ -427,32 +456,35 @@ def _input_side(listing: PairListing, reading: Reading) -> InputSide:
 
 
 def _pair_by_roles(folder: Path, files: list[str], roles: Roles) -> PairListing:
-    """Pair the files whose names differ only in two roles."""
-    moving, fixed = files_by_field(files, roles)
-    fields = sorted(moving.keys() & fixed.keys())
+    """Pair the files whose names differ only in their roles; the last role is that of the targets."""
+    *inputs, target = roles
+    pairs = []
+    unpaired = set()
+    for role in inputs:
+        moving, fixed = files_by_field(files, (role, target))
+        unpaired |= {
+            side[field] for side in (moving, fixed) for field in side.keys() - (moving.keys() & fixed)
+        }
+        for field in sorted(moving.keys() & fixed.keys()):
+            name = f"{field}/{role}" if len(inputs) > 1 else field
+            pairs.append(PairFiles(name, "", "", folder / moving[field], folder / fixed[field], field))
+    listing = PairListing(tuple(pairs), tuple(sorted(unpaired)), roles)
+    if len(inputs) == 1:
+        return listing
+    scans = {field.target: field.scans for field in listing.fields}
     pairs = [
-        PairFiles(field, "", "", folder / moving[field], folder / fixed[field], field) for field in fields
+        replace(pair, further_scans=tuple(scan for scan in scans[pair.fixed] if scan != pair.moving))
+        for pair in pairs
     ]
-    unpaired = [file for field, file in (moving | fixed).items() if not (field in moving and field in fixed)]
-    return PairListing(tuple(pairs), tuple(sorted(unpaired)), roles)
-
-
-def _page_count(path: Path, reading: Reading) -> int:
-    """Return the number of pages of a file; 1 if it is unreadable, which is reported when it is read."""
-    from emdiffuse.acquisition.frames.sources import open_pair_image
-
-    try:
-        return open_pair_image(path, reading).shape[0]
-    except DataError:
-        return 1
+    return replace(listing, pairs=tuple(pairs))
 
 
 def _split_into_pages(listing: PairListing, reading: Reading) -> PairListing:
     """Replace each pair of stacks by the pairs of its pages."""
 
     def pages(pair: PairFiles) -> list[PairFiles]:
-        depth = _page_count(pair.moving, reading)
-        if depth == 1 or depth != _page_count(pair.fixed, reading):
+        depth = count_frames(pair.moving, reading)
+        if depth == 1 or depth != count_frames(pair.fixed, reading):
             return [pair]
         chosen = range(depth)
         if reading.crop and reading.crop.z:
@@ -470,7 +502,7 @@ def _split_into_pages(listing: PairListing, reading: Reading) -> PairListing:
 
 
 def _pair_repeated_scans(
-    folder: Path, files: list[str], pattern: str | None, scans: Sequence[str]
+    folder: Path, files: list[str], pattern: str | None, scans: Sequence[str], reading: Reading
 ) -> PairListing:
     """Pair successive scans of each field: first and second, second and third, and so on."""
     patterns = KNOWN_PATTERNS if pattern is None else (pattern,)
@@ -485,6 +517,12 @@ def _pair_repeated_scans(
     pairs = []
     for part, (first, second) in zip(best, scan_pairs, strict=True):
         pairs += [replace(pair, name=f"{pair.name}/{first}-{second}") for pair in part.pairs]
+    if not pairs and reading.frames and tuple(scans) == HALVES:
+        from emdiffuse.acquisition.frames.movies import movies_among  # imports OpenCV
+
+        for movie in movies_among([folder / file for file in files], reading):
+            name = posixpath.splitext(movie.relative_to(folder).as_posix())[0].strip(".") or "field"
+            pairs.append(PairFiles(name, "", "", movie, movie, name))
     if not pairs:
         raise DataError(
             f"{folder}: no two scans named {' and '.join(scans)} show the same field; the first file is "
@@ -496,7 +534,7 @@ def _pair_repeated_scans(
 
 def _role_words(roles: Roles) -> Sequence[Sequence[str]]:
     """Return the words that may denote each role in a pattern."""
-    return [(role.lower(),) for role in roles]
+    return [[role.lower() for role in side] for side in (roles[:-1], roles[-1:])]
 
 
 class _FieldKey(NamedTuple):

@@ -16,9 +16,10 @@ import numpy as np
 
 from emdiffuse.runtime.wording import natural_key
 
-Roles = tuple[str, str]
+Roles = tuple[str, ...]
 FilesByField = dict[str, str]
 WORD_PATTERN = re.compile(r"[^\W\d_]+|\d+")
+SCAN_FOLDER = re.compile(r"(?:scan|frame|repeat)\W?_?\d+", re.IGNORECASE)
 SEPARATORS = "_-. "
 MAX_WORDS_PER_ROLE = 4
 """Maximum number of words that a role takes up in a name."""
@@ -59,14 +60,22 @@ def possible_roles(files: Sequence[str]) -> list[Roles]:
     folders = sorted({dirname(file) for file in files})
     if len(folders) == 2 and all(folders):
         return [(folders[0], folders[1]), *common]
-    return common
+    scans = numbered_scans(files)
+    return [(scans[0], scans[-1]), *common] if scans else common
+
+
+def numbered_scans(files: Sequence[str]) -> list[str]:
+    """Return the subfolders if they are many, and named like scan1, scan2 and so on."""
+    folders = sorted({dirname(file) for file in files}, key=natural_key)
+    are_scans = all(SCAN_FOLDER.fullmatch(folder) for folder in folders)
+    return folders if are_scans and len(folders) > MAX_ROLES_PER_FIELD else []
 
 
 def files_by_field(files: Sequence[str], roles: Roles) -> list[FilesByField]:
     """Return the files of each role by their field. Two folders need not have names in common."""
     sides: list[FilesByField] = [{}, {}]
     for file in files:
-        role = _role_of(file, roles)
+        role = role_of(file, roles)
         if role is not None:
             sides[roles.index(role)][_field_name(file, role)] = file
     if sides[0].keys() & sides[1].keys():
@@ -78,8 +87,8 @@ def files_by_field(files: Sequence[str], roles: Roles) -> list[FilesByField]:
     return _pair_by_number(folders) or _pair_in_order(folders) or sides
 
 
-def _role_of(file: str, roles: Roles) -> str | None:
-    """Return which of two roles a path has. If it has both, prefer a folder, and then the longer one."""
+def role_of(file: str, roles: Sequence[str]) -> str | None:
+    """Return which of the roles a path has. If it has several, prefer a folder, and then the longer one."""
     present = set(roles) & {dirname(file) or "/", *_roles_in(file)}
     return max(present, key=lambda role: (_is_folder_of(role, file), len(role), role), default=None)
 

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.acquisition.frames.movies import Sides, open_sides
 from emdiffuse.acquisition.frames.sources import open_pair_image
 from emdiffuse.acquisition.pairs.names import InputSide
 from emdiffuse.config.reading import Crop, Reading
@@ -21,6 +22,7 @@ from emdiffuse.core.boxes import central_box, central_slice
 from emdiffuse.imaging.matching import FieldMatch, match_field, rescale_image
 from emdiffuse.imaging.noise import row_difference_noise_ratio
 from emdiffuse.imaging.sampling import tissue_windows
+from emdiffuse.imaging.shared_noise import have_same_noise
 from emdiffuse.imaging.warping import gaussian_blur
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.errors import DataError
@@ -35,8 +37,6 @@ DISTINCT_NOISE_RATIO = 1.15
 """Ratio of the noise from which two images clearly differ in it."""
 DISTINCT_SHARPNESS_RATIO = 1.15
 """Ratio of fine to coarse contrast from which one image is clearly sharper than another."""
-MIN_SHARED_NOISE = 0.8
-"""Fraction of their finest variation that two images share if they stem from one scan."""
 TINY = 1e-20
 """Guards a division against zero."""
 MAX_WINDOW_SIDE = 4096
@@ -59,7 +59,8 @@ class PairComparison(NamedTuple):
 def compare_files(paths: Sequence[Path], reading: Reading) -> PairComparison:
     """Compare the middles of two files."""
     sources = [open_pair_image(path, reading) for path in paths]
-    if sources[0].shape[0] != sources[1].shape[0]:
+    depths = {source.shape[0] for source in sources}
+    if len(depths - {1}) > 1 and not reading.frames:  # beside a single image, a stack holds frames
         return PairComparison(InputSide.UNRELATED)
     first, second = (read_centre(source, source.shape[0] // 2, MAX_WINDOW_SIDE) for source in sources)
 
@@ -106,15 +107,11 @@ def _compare_noise(first: NDArray[Any], second: NDArray[Any], corner: NDArray[An
     # change these slopes, but blur in the first raises the fine one.
     fine_gain = _regression_slope(_band_pass(first, fine=1, coarse=2), _band_pass(second, fine=1, coarse=2))
     coarse_gain = _regression_slope(_band_pass(first, fine=4, coarse=8), _band_pass(second, fine=4, coarse=8))
-
-    # Second differences along y hold mostly noise, which correlates only if both images stem from one scan.
-    one, other = np.diff([first, second], n=2, axis=1)
-    shared_noise = _regression_slope(one, other) * _regression_slope(other, one)  # their correlation, squared
     return PairComparison(
         side,
         noise_ratio=second_noise / max(first_noise, TINY),
         first_is_blurred=fine_gain > DISTINCT_SHARPNESS_RATIO * coarse_gain,
-        are_copies=shared_noise > MIN_SHARED_NOISE,
+        are_copies=have_same_noise(first, second),
     )
 
 
@@ -138,18 +135,31 @@ class PairImages(NamedTuple):
     * moving, fixed: the input and the target, (y, x).
     * sources: the two opened files.
     * match: the position and scale of the target in the input; None if they were not found.
+    * is_noisy: whether the target is only a few frames.
     """
 
     moving: NDArray[Any]
     fixed: NDArray[Any]
     sources: Sequence[Source]
     match: FieldMatch | None
+    is_noisy: bool = False
 
     @classmethod
-    def read(cls, paths: Sequence[Path], page: int | None, wide: bool, reading: Reading) -> PairImages:
-        """Read two images, or a page of two stacks; see `layouts.PairFiles`."""
-        sources = [open_pair_image(path, reading) for path in paths]
-        images = [_read_page(source, page, reading) for source in sources]
+    def read(
+        cls,
+        paths: Sequence[Path],
+        page: int | None,
+        wide: bool,
+        reading: Reading,
+        further: Sequence[Path] = (),
+    ) -> PairImages:
+        """Read two images, two stacks of frames, or a page of two stacks; see `layouts.PairFiles`."""
+        if page is None:
+            sides = open_sides(paths[0], paths[1], further, reading)
+        else:
+            sides = Sides(*(open_pair_image(path, reading) for path in paths))
+        sources = [sides.scan, sides.target]
+        images = [_read_page(source, page or 0, reading) for source in sources]
         # Cut off the data bar (the microscope's strip of text). Both images lose the same fraction of their
         # height, so that they still show the same field.
         bar = max(source.bar / source.shape[1] for source in sources)
@@ -159,7 +169,7 @@ class PairImages(NamedTuple):
             moving = moving[tuple(central_slice(length, length // 2) for length in moving.shape)]
         coarse, fine = (source.voxel_size[2] if source.voxel_size else None for source in sources)
         expected = coarse / fine if coarse and fine else fixed.shape[1] / moving.shape[1]
-        return cls(moving, fixed, sources, match_field(moving, fixed, max(expected, 1)))
+        return cls(moving, fixed, sources, match_field(moving, fixed, max(expected, 1)), sides.is_noisy)
 
     @property
     def ratio(self) -> float:
@@ -228,16 +238,10 @@ class PairImages(NamedTuple):
         )
 
 
-def _read_page(source: Source, page: int | None, reading: Reading) -> NDArray[Any]:
+def _read_page(source: Source, z: int, reading: Reading) -> NDArray[Any]:
     """Read a page (y, x) of a stack, or the only image of a file."""
-    if page is None and source.shape[0] != 1:
-        raise DataError(
-            f"{source.name}: expected a single image, but the file contains {source.shape[0]}; "
-            "stacks are paired only with stacks of the same length"
-        )
     if reading.data_bar == "auto":
         source.look_for_data_bar()
-    z = page or 0
     image: NDArray[Any] = source.read(z, z + 1)[0]
     if image.min() == image.max():
         raise DataError(f"{source.name}: every pixel is {image.flat[0]}; there is no image")

@@ -7,6 +7,7 @@ A project's configuration states that a folder holds pairs. The commands `init` 
 since matching images may also be two detectors of one volume, or repeated scans of which neither is clean.
 """
 
+import os
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -14,8 +15,9 @@ from itertools import pairwise
 from pathlib import Path
 from statistics import median
 
-from emdiffuse.acquisition.frames.sources import open_pair_image
+from emdiffuse.acquisition.frames.sources import count_frames, open_pair_image
 from emdiffuse.acquisition.pairs.layouts import (
+    PUBLISHED_NAME_ENDING,
     SAMPLED_PAIRS,
     DetectorsError,
     EqualScansError,
@@ -23,25 +25,27 @@ from emdiffuse.acquisition.pairs.layouts import (
     PairListing,
     TwoMagnificationsError,
     detectors_message,
-    find_pairs,
+    find_fields,
     is_numbered_stack,
 )
 from emdiffuse.acquisition.pairs.names import InputSide, Roles
 from emdiffuse.acquisition.pairs.pixels import PairComparison, compare_files, read_centre
-from emdiffuse.acquisition.pairs.words import has_scan_word
+from emdiffuse.acquisition.pairs.words import distinguishing_words, has_scan_word, names_magnification
 from emdiffuse.config.reading import DEFAULT_READING, Reading
 from emdiffuse.config.sources import is_slice_file
 from emdiffuse.config.tiles import refuse_tiles_in_subfolders
 from emdiffuse.readers import continuity
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import announce
-from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.progress import logger, silence_logging
 from emdiffuse.runtime.wording import natural_key
 
 MAX_TARGET_NOISE_RATIO = 1.4
 """Ratio of the noise of the targets to that of the inputs from which their order is questioned."""
 MIN_VOLUME_SLICES = 3
 """Number of related fields from which they count as the slices of a volume."""
+MAX_SESSIONS = 12
+"""Number of subfolders up to which each may have its own layout."""
 
 
 @dataclass(frozen=True)
@@ -49,8 +53,8 @@ class PairSearch:
     """How to look for pairs at a path that may also hold volumes or separate images.
 
     * roles: the folder or word that marks the inputs, and that of the targets, if the user gave them.
-    * for_project: whether the pairs are for a project; only a project can train on repeated scans, or on both
-      magnifications of a series.
+    * is_wanted: whether the user has asked to train or to score a model. Otherwise two magnifications are
+      pairs only if their names say so.
     * is_declared_otherwise: whether the user has described the data as something else. They are then pairs
       only if both their names and their images say so.
     * has_slices: whether an option implies that the data have slices. Numbers in the names then count these.
@@ -58,9 +62,27 @@ class PairSearch:
 
     roles: Roles | None = None
     reading: Reading = DEFAULT_READING
-    for_project: bool = False
+    is_wanted: bool = True
     is_declared_otherwise: bool = False
     has_slices: bool = False
+
+
+def session_folders(folder: Path, search: PairSearch) -> list[str]:
+    """Return the subfolders of a folder if each holds pairs, and they are named in different ways."""
+    entries = [path for path in sorted(folder.glob("*")) if not path.name.startswith(".")]
+    subfolders = [path for path in entries if path.is_dir()]
+    if any(map(is_slice_file, entries)) or not 1 < len(subfolders) <= MAX_SESSIONS:
+        return []
+    namings = set()
+    for subfolder in subfolders:
+        try:
+            with silence_logging():
+                first = find_pair_listings(subfolder, search)[0].pairs[0]
+        except DataError, IndexError:
+            return []
+        names = [str(path.relative_to(subfolder)) for path in (first.moving, first.fixed)]
+        namings.add((names[0].count(os.sep), *distinguishing_words(names)))
+    return list(map(str, subfolders)) if len(namings) > 1 else []
 
 
 def find_pair_listings(folder: Path, search: PairSearch) -> list[PairListing]:
@@ -68,7 +90,7 @@ def find_pair_listings(folder: Path, search: PairSearch) -> list[PairListing]:
     reading = search.reading
     if search.roles:
         with suppress(NoPairsError):  # the roles may be meant for another folder
-            return [find_pairs(folder, roles=search.roles, reading=reading)]
+            return [find_fields(folder, roles=search.roles, reading=reading)]
     own_images = [path.name for path in folder.glob("*") if is_slice_file(path)]
     if is_numbered_stack(folder, own_images, reading):
         return []
@@ -92,8 +114,22 @@ def find_pair_listings(folder: Path, search: PairSearch) -> list[PairListing]:
         message = "%s: taken as the options describe it; if it holds training pairs instead, add `roles: %s`"
         announce(message, folder, list(roles[:2]))
         return []
+    if not search.is_wanted and _may_be_overviews(listings[0], reading):
+        message = "%s: some of its images may be pairs of two magnifications; to train on them, add `--train`"
+        announce(message, folder)
+        return []
     _warn_if_detectors(folder, listings[0], reading)
     return listings
+
+
+def _may_be_overviews(listing: PairListing, reading: Reading) -> bool:
+    """Return whether the inputs have larger pixels, but their names do not say that they are inputs."""
+    first = listing.pairs[0]
+    words = distinguishing_words([str(first.moving), str(first.fixed)])
+    is_named = has_scan_word(words) and not names_magnification(first.moving.parts[-2:])
+    if is_named or PUBLISHED_NAME_ENDING.search(first.name):
+        return False
+    return _is_majority([pair.is_coarser for pair in _compare_sample(listing, reading)])
 
 
 def _are_clearly_pairs(listing: PairListing, reading: Reading) -> bool:
@@ -107,18 +143,13 @@ def _are_clearly_pairs(listing: PairListing, reading: Reading) -> bool:
 def _detect_listings(folder: Path, search: PairSearch, nested: bool) -> list[PairListing]:
     """Detect the pairs of a folder. `nested` says that all its images lie in subfolders."""
     reading = search.reading
-    for_project = search.for_project
     pair_numbers = not (search.is_declared_otherwise or search.has_slices)
     try:
-        return [find_pairs(folder, reading=reading, pair_detectors=False, pair_numbers=pair_numbers)]
+        return [find_fields(folder, reading=reading, pair_detectors=False, pair_numbers=pair_numbers)]
     except TwoMagnificationsError:
-        if not for_project:
-            raise
-        return [find_pairs(folder, scale=scale, reading=reading) for scale in (1, 2)]
+        return [find_fields(folder, scale=scale, reading=reading) for scale in (1, 2)]
     except EqualScansError as error:
-        if not for_project:
-            raise
-        listing = find_pairs(folder, scans=error.scans, reading=reading)
+        listing = find_fields(folder, scans=error.scans, reading=reading)
         if any(comparison.are_copies for comparison in _compare_sample(listing, reading)):
             raise DataError(
                 f"{folder}: '{error.scans[0]}' and '{error.scans[1]}' are copies of the same scans, so "
@@ -126,7 +157,7 @@ def _detect_listings(folder: Path, search: PairSearch, nested: bool) -> list[Pai
             ) from None
         # within one folder, equally noisy images that match are more often the slices of a volume
         several_fields = len({pair.field for pair in listing.pairs}) > 1
-        if not nested and (not several_fields or _are_consecutive(listing, reading, min_fields=2)):
+        if not nested and (not several_fields or are_consecutive(listing, reading, min_fields=2)):
             raise
         return [listing]
 
@@ -134,11 +165,11 @@ def _detect_listings(folder: Path, search: PairSearch, nested: bool) -> list[Pai
 def _warn_if_detectors(folder: Path, listing: PairListing, reading: Reading) -> None:
     """Warn if both sides are volumes, and their names do not say that they were scanned differently."""
     roles = listing.roles or listing.scans
-    if roles and not has_scan_word(roles) and _are_consecutive(listing, reading):
+    if roles and not has_scan_word(roles) and are_consecutive(listing, reading):
         logger.warning("%s; they are taken for pairs", detectors_message(folder, listing, roles))
 
 
-def _are_consecutive(listing: PairListing, reading: Reading, min_fields: int = MIN_VOLUME_SLICES) -> bool:
+def are_consecutive(listing: PairListing, reading: Reading, min_fields: int = MIN_VOLUME_SLICES) -> bool:
     """Return whether each field resembles the next, as the slices of a volume do."""
     one_per_field = {pair.field: pair for pair in listing.pairs}
     if len(one_per_field) < min_fields:
@@ -164,6 +195,7 @@ def check_sides(folder: Path | str, listing: PairListing, reading: Reading = DEF
     comparisons = _compare_sample(listing, reading)
     first = listing.pairs[0]
     moving, fixed = (path.relative_to(folder).as_posix() for path in (first.moving, first.fixed))
+    has_frames = first.page is None and count_frames(first.fixed, reading) > 1  # of which one was compared
     remedy = "swap their names"
     if listing.roles:
         remedy = f"name the input first, as in `roles: {list(listing.roles[::-1])}`"
@@ -187,10 +219,10 @@ def check_sides(folder: Path | str, listing: PairListing, reading: Reading = DEF
             "wrong order, %s",
             folder, fixed, moving, remedy,
         )  # fmt: skip
-    elif _is_majority([_are_equal_scans(pair) for pair in comparisons]):
+    elif not has_frames and _is_majority([_are_equal_scans(pair) for pair in comparisons]):
         logger.warning(
             "%s: the targets, such as %s, are as noisy as the inputs, so their noise will count as error; "
-            "name repeated scans with `pairs.scans` in a project instead",
+            "leave out `roles`, or name repeated scans with `pairs.scans`",
             folder, fixed,
         )  # fmt: skip
 

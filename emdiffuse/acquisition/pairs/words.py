@@ -42,6 +42,11 @@ def has_scan_word(roles: Sequence[str]) -> bool:
     return not set(_split_words(" ".join(roles))).isdisjoint([*INPUT_WORDS, *TARGET_WORDS, *SCAN_WORDS])
 
 
+def names_magnification(names: Sequence[str]) -> bool:
+    """Return whether names speak of a magnification, as in "low_mag"."""
+    return not {"mag", "magnification", "zoom"}.isdisjoint(_split_words(" ".join(names)))
+
+
 def differ_in_bare_number(roles: Roles) -> bool:
     """Return whether two roles differ only in a number that has no unit, unlike 1us and 30us."""
     first, second = (re.sub(r"\d+", "0", role) for role in roles)

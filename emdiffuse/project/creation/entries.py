@@ -9,6 +9,7 @@ import re
 from dataclasses import dataclass, replace
 
 from emdiffuse.acquisition.conversion.surveying import inspect_dataset
+from emdiffuse.acquisition.image_pairs import SAMPLED_PAIRS, read_pair
 from emdiffuse.config import MAX_FILLED_FACTOR, Restoration
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.shipped import shipped_model_for
@@ -18,7 +19,9 @@ from emdiffuse.decision.steps import Decision
 from emdiffuse.project.completion import Project, with_placeholders
 from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain
 from emdiffuse.project.creation.survey import RawData
+from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.survey import InputSurvey
+from emdiffuse.training.recipes import noise_comparison
 
 GIVEN_DENOISER_ENTRY = "denoiser"
 """The name under `models` of the model that ``--denoiser`` names."""
@@ -47,19 +50,46 @@ def restoration_entry(
     if model.factors and not data.anisotropic:  # a gap-filling model, but no gaps to fill
         return entry
 
-    # Self-supervised and published models are used alone, without neighbouring slices or further steps.
+    # Self-supervised and published models are used alone, without further steps.
     suits_chain = not (model.noisy or model.is_published)
     denoises_slices = model.task == "emdiffuse-n" and suits_chain and data.kind == "volume"
+    name = model.name if proposal.suits_restored else shipped_model_for(model.task)
     for part in proposal.other_proposals:
         if data in part.restored:  # its gaps are filled by a model of their own
-            own_denoiser = model.name if denoises_slices else None
+            own_denoiser = name if denoises_slices else None
             return replace(entry, model=part.model_name, denoiser=entry.denoiser or own_denoiser)
-    if not denoises_slices or data.ratio > MAX_FILLED_FACTOR:
-        return replace(entry, model=model.name)
-    if data.isotropic:
-        return replace(entry, model=model.name)
+    if not denoises_slices or data.isotropic or data.ratio > MAX_FILLED_FACTOR:
+        return replace(entry, model=name)
     # An anisotropic volume: the trained model denoises, and the workflow chooses a model to fill the gaps.
-    return replace(entry, name="gaps", denoiser=entry.denoiser or model.name)
+    return replace(entry, name="gaps", denoiser=entry.denoiser or name)
+
+
+def with_suitable_denoiser(proposal: ModelProposal) -> ModelProposal:
+    """Leave the restored data to the pretrained denoiser if some have another noise than the pairs.
+
+    They would refuse the trained one, and so get no result. All get the same model, to stay comparable.
+    """
+    model = proposal.model
+    assert isinstance(model, ModelToTrain)
+    pairs = [data for data in proposal.training if data.kind == "pairs"]
+    others = [data for data in proposal.restored if not (model.noisy and data.opening.averages)]
+    if model.task != "emdiffuse-n" or model.is_published or not (pairs and others):
+        return proposal
+    samples = (
+        read_pair(pair, data.opening.pair_reading).moving
+        for data in pairs
+        for pair in data.found.pairs[0].sample(SAMPLED_PAIRS)
+    )
+    has_other_noise = noise_comparison(samples)
+    odd = next((data for data in others if has_other_noise(data.open_source().voxels)), None)
+    if odd is None:
+        return proposal
+    logger.warning(
+        "%s: its noise is unlike that of the pairs, so the pretrained denoiser restores your data; to try "
+        "the trained one, name '%s' in `restorations`",
+        odd.typed_path, model.name,
+    )  # fmt: skip
+    return replace(proposal, suits_restored=False, holds_out=True)
 
 
 def as_training_data(data: RawData, proposal: ModelProposal) -> RawData:
@@ -87,7 +117,7 @@ def surveyed_decision(project: Project, item: Restoration) -> Decision[Request]:
 def describe_steps(decision: Decision[Request], proposal: ModelProposal) -> list[str]:
     """Return the steps in words, naming the trained model instead of its shipped placeholder."""
     lines = ["".join(filter(str.isprintable, line)) for line in decision.lines]
-    if isinstance(proposal.model, GivenModel):
+    if isinstance(proposal.model, GivenModel) or not proposal.suits_restored:
         return lines
     start = shipped_model_for(proposal.model.task)
     return [re.sub(rf"with {start}(?!@)", "with the trained model", line) for line in lines]

@@ -13,9 +13,12 @@ from typing import Any
 
 from emdiffuse.acquisition.conversion.sizes import SQUARE_TOLERANCE, unknown_size_error
 from emdiffuse.acquisition.discovery import DiscoveryOptions, InputDataset, find_datasets
+from emdiffuse.acquisition.frames.movies import is_labelled_movie
+from emdiffuse.acquisition.frames.sources import count_frames
 from emdiffuse.acquisition.pairs.purpose import PairSearch
 from emdiffuse.config import MAXIMUM_FACTOR, Config, validate
 from emdiffuse.config.instruments import Instrument, has_gaps
+from emdiffuse.config.reading import PAIR_READING_KEYS
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.text import parse_yaml
 from emdiffuse.config.voxel_sizes import complete_voxel_size, parse_voxel_size
@@ -27,6 +30,7 @@ from emdiffuse.project.creation.entries import (
     describe_steps,
     restoration_entry,
     surveyed_decision,
+    with_suitable_denoiser,
 )
 from emdiffuse.project.creation.geometry import checked_volume
 from emdiffuse.project.creation.opening import DEFAULT_SOURCE_OPTIONS, SourceOptions
@@ -45,8 +49,9 @@ from emdiffuse.project.creation.settings import with_recipe
 from emdiffuse.project.creation.survey import (
     DataKind,
     RawData,
+    averaged_scans,
     describe_dataset,
-    first_scans,
+    halves_of_movies,
     with_unique_names,
 )
 from emdiffuse.project.creation.write import (
@@ -110,6 +115,11 @@ class InitOptions:
         return bool(self.train or self.task or self.recipe or self.minutes)
 
     @property
+    def may_train_denoiser(self) -> bool:
+        """Whether the user asks for training, and names no other task."""
+        return self.trains and (self.task or (self.model and self.model.task)) in (None, "emdiffuse-n")
+
+    @property
     def training_factor(self) -> float | None:
         """The anisotropy factor to train for, if `--factor` means that.
 
@@ -134,30 +144,12 @@ def initialise(folder: Path, options: InitOptions, ask: AskFunction | None = Non
             f"--factor: a model can be trained for at most {MAXIMUM_FACTOR}; give a smaller one"
         )
 
-    # Inspect the data, and complete what their files do not state.
-    datasets = _inspect(folder, options)
-    if not WINDOWS and any(data.kind == "pairs" for data in datasets):
-        require_extra("pairs", "Registering image pairs")
-    for data in datasets:
-        logger.info("%s", data)
-    datasets = [_complete_metadata(data, options, ask) for data in datasets]
-    if options.fills_gaps is not False:
-        datasets = [checked_volume(data, folder) for data in datasets]
-    datasets = [_with_square_pixels(data) for data in datasets]
-    if options.task == "vemdiffuse-i" and not suitable_training_data(datasets, options.task):
-        datasets = [_as_isotropic(data) for data in datasets]
-    _warn_of_ignored(options, datasets)
+    datasets = survey_data(folder, options, ask)
 
     # Choose the models, and the entries that use them.
     gpus = _gpu_count()
     options, proposal = _feasible_proposal(datasets, options, _training_device(options.cluster, gpus))
-    for data in datasets:
-        if data.typed_path not in proposal.used_paths:
-            logger.warning(
-                "%s: left out, as this model cannot use it; run init again for it", data.typed_path
-            )
     entries = [restoration_entry(data, proposal, options.denoiser) for data in proposal.restored]
-    proposal = proposal.with_data(partial(as_training_data, proposal=proposal))
 
     # Write the files.
     sheet = bool(proposal.restored) and (options.sheet or len(proposal.restored) > MAX_INLINE_DATASETS)
@@ -187,11 +179,29 @@ def initialise(folder: Path, options: InitOptions, ask: AskFunction | None = Non
     return proposal
 
 
+def survey_data(folder: Path, options: InitOptions, ask: AskFunction | None = None) -> list[RawData]:
+    """Find and describe the datasets of a project in a `folder`, and add what their files do not state."""
+    datasets = _inspect(folder, options)
+    if any(data.kind == "pairs" for data in datasets) and not (WINDOWS and options.opening.for_project):
+        require_extra("pairs", "Registering image pairs")
+    for data in datasets:
+        logger.info("%s", data)
+    datasets = [_complete_metadata(data, options, ask) for data in datasets]
+    if options.fills_gaps is not False:
+        datasets = [checked_volume(data, folder) for data in datasets]
+    datasets = [_with_square_pixels(data) for data in datasets]
+    if options.task == "vemdiffuse-i" and not suitable_training_data(datasets, options.task):
+        datasets = [_as_isotropic(data) for data in datasets]
+    _warn_of_ignored(options, datasets)
+    return datasets
+
+
 def _training_choices(options: InitOptions) -> TrainingChoices:
     return TrainingChoices(
         options.task,
         options.recipe,
         options.model if options.trains else None,
+        for_project=options.opening.for_project,
         factor=options.training_factor,
         minutes=options.minutes,
         train=options.train,
@@ -207,32 +217,45 @@ def _feasible_proposal(
     a warning, and the model is used unchanged.
     """
     try:
-        return options, _choose_models(datasets, options, device)
+        return options, choose_models(datasets, options, device)
     except ConfigError as obstacle:
         asks_to_fine_tune = options.train and options.model
         has_training_options = options.task or options.recipe or options.minutes
         if not asks_to_fine_tune or has_training_options:
             raise
         without_training = replace(options, train=False)
-        proposal = _choose_models(datasets, without_training, device)
+        proposal = choose_models(datasets, without_training, device)
         warn_no_effect(["train"], f"this model cannot be fine-tuned here ({obstacle})")
         return without_training, proposal
 
 
-def _choose_models(datasets: Sequence[RawData], options: InitOptions, device: DeviceKind) -> ModelProposal:
-    """Choose the models, and say why, and which other tasks the data suit."""
+def choose_models(datasets: Sequence[RawData], options: InitOptions, device: DeviceKind) -> ModelProposal:
+    """Choose the models, and say why, and what to expect of their training."""
     if not options.trains and (given := options.model or suitable_shipped_model(datasets)):
         proposal = with_given_model(datasets, given)
         logger.info("%s", proposal.reason)
+    else:
+        proposal = _propose_training(datasets, _training_choices(options).with_recipe_of_start(), device)
+    for data in datasets:
+        if data.typed_path not in proposal.used_paths and not data.keys.scans:
+            logger.warning("%s: left out, as this model cannot use it; give it on its own", data.typed_path)
+    return proposal.with_data(partial(as_training_data, proposal=proposal))
+
+
+def _propose_training(
+    datasets: Sequence[RawData], wish: TrainingChoices, device: DeviceKind
+) -> ModelProposal:
+    proposal = propose(datasets, wish)
+    logger.info("%s", proposal.reason)
+    proposal = with_recipe(proposal, wish, device)
+    if not wish.for_project:
         return proposal
-    wish = _training_choices(options).with_recipe_of_start()
-    proposal = with_unused_data_restored(with_recipe(propose(datasets, wish), wish, device), datasets)
+    proposal = with_suitable_denoiser(with_unused_data_restored(proposal, datasets))
     if not any(part.restored or part.test_scales for part in proposal.parts):
         raise ConfigError(
             f"{datasets[0].typed_path}: a single field to learn from, and nothing to restore; add images or "
             "a volume with another --raw"
         )
-    logger.info("%s", proposal.reason)
     others = other_tasks(datasets, *(part.model.task for part in proposal.parts))
     if others and not (wish.task or wish.start):
         logger.info("with `--task`, these data can also train %s", " or ".join(others))
@@ -281,9 +304,14 @@ def _log_thickness_hint(folder: Path, proposal: ModelProposal, sheet: bool) -> N
 def _warn_of_ignored(options: InitOptions, datasets: Sequence[RawData]) -> None:
     if options.roles and not any(data.roles == options.roles for data in datasets):
         warn_no_effect(["roles"], "no pairs in these data are named like that")
-    keys = options.opening.dataset_keys(is_volume=True)
-    if keys and any(data.kind == "pairs" for data in datasets):
-        logger.warning("image pairs are read without %s", ", ".join(f"`{key}`" for key in keys))
+    listings = [listing for data in datasets for listing in data.found.pairs]
+    if len(listings) == len(datasets):
+        has_stacks = any(
+            count_frames(each.pairs[0].moving, datasets[0].opening.reading) > 1 for each in listings
+        )
+        used = {*PAIR_READING_KEYS} - (set() if has_stacks else {"without"})
+        keys = options.opening.dataset_keys(is_volume=True).keys() - used
+        warn_no_effect(sorted(keys), "these data are image pairs")
     if options.instrument and not any(data.instrument for data in datasets):
         warn_no_effect(["instrument"], "there is no volume in these data")
     if options.images and all(data.kind == "pairs" for data in datasets):
@@ -305,8 +333,10 @@ def _inspect(folder: Path, options: InitOptions) -> list[RawData]:
     describes_data = options.images or options.instrument or options.fills_gaps
     if len(options.raw) > 1 and describes_data and all(data.kind == "pairs" for data in datasets):
         datasets = _survey_all(folder, options, options_are_shared=False)
-    if all(data.keys.scans for data in datasets):  # there is nothing else to restore
-        datasets += [scan for data in datasets for scan in first_scans(data, folder)]
+    datasets += [mean for data in datasets if data.keys.scans for mean in averaged_scans(data, folder)]
+    if options.may_train_denoiser and not any(data.kind == "pairs" for data in datasets):
+        movies = [data for data in datasets if data.opening.reading.frames]
+        datasets += halves_of_movies(movies, folder)
     return with_unique_names(datasets)
 
 
@@ -324,13 +354,22 @@ def _survey_all(folder: Path, options: InitOptions, options_are_shared: bool) ->
             opening = replace(opening, factor=None)
         stated = _stated_properties(options, opening, instrument, thickness)
         options_apply = canvas or not options_are_shared
+        paths = [raw] if isinstance(raw, str) else raw
+        if (
+            options.may_train_denoiser
+            and stated.kind != "volume"
+            and is_labelled_movie(paths[0], opening.reading)
+        ):
+            logger.info("%s: its time points are taken as frames of one field each", paths[0])
+            opening = replace(opening, reading=opening.reading.but(frames=True))
         search = PairSearch(
             options.roles,
-            for_project=options.trains or options.model is None,
+            opening.pair_reading,
+            is_wanted=options.trains or options.model is not None,
             is_declared_otherwise=options_apply and stated.explicit,
             has_slices=options_apply and stated.kind == "volume",
         )
-        inputs = find_datasets([raw] if isinstance(raw, str) else raw, replace(stated, pairs=search))
+        inputs = find_datasets(paths, replace(stated, reading=opening.reading, pairs=search))
         found += [(dataset_input, opening, instrument, thickness) for dataset_input in inputs]
 
     # One voxel size among several datasets is meant for the volumes that lack theirs, if there are any.
@@ -398,6 +437,10 @@ def _complete_metadata(data: RawData, options: InitOptions, ask: AskFunction | N
         if pixel is None:  # denoising does not need a pixel size
             return replace(data, size=PLACEHOLDER_VOXEL_SIZE, has_voxel_size=False)
         return replace(data, size=(pixel, pixel, pixel)) if None in data.size else data
+    # A model, or the average of repeated scans, can be made without a voxel size unless gaps are filled.
+    needs_size = options.opening.for_project and not data.opening.scans
+    if ask is None and not (needs_size or options.fills_gaps or data.instrument or data.size[0]):
+        data = data.with_cubic_voxels()
     while None in data.size:
         if ask is None:
             raise unknown_size_error(data.typed_path, data.size, "`--images` (if these are separate images)")

@@ -5,12 +5,14 @@ from fractions import Fraction
 from typing import Any
 
 from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
-from emdiffuse.acquisition.frames.sources import open_combined
-from emdiffuse.config.reading import DEFAULT_READING, Reading
+from emdiffuse.acquisition.frames.sources import open_combined, open_repeated
+from emdiffuse.config.reading import DEFAULT_READING, PAIR_READING_KEYS, Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.voxel_sizes import PartialVoxelSize, complete_voxel_size
+from emdiffuse.decision.request import Request
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 
 
 @dataclass(frozen=True)
@@ -24,6 +26,8 @@ class SourceOptions:
     * canvas: whether slices may differ in size, and are then placed on a common canvas.
     * images: whether the slices are separate images.
     * stripes, brightness: the other kinds of the key `repair`.
+    * scans: the names of the repeated scans that are averaged.
+    * for_project: whether a project is created. Otherwise only a model is made, which needs no pixel size.
     """
 
     reading: Reading = DEFAULT_READING
@@ -36,9 +40,19 @@ class SourceOptions:
     images: bool = False
     stripes: bool = False
     brightness: bool = False
+    scans: tuple[str, ...] = ()
+    for_project: bool = True
+
+    @classmethod
+    def of(cls, request: Request) -> SourceOptions:
+        """Return the options that a request has in common with `init`."""
+        keys = ("reading", "repair", "override", "tissue_mask", "factor", "stripes", "brightness")
+        return cls(**{key: getattr(request, key) for key in keys})
 
     def open(self, path: str) -> Source:
         """Open a source as its conversion will."""
+        if self.scans:
+            return open_repeated(path, self.scans, self.reading, self.repair, self.images)
         return open_combined(path, self.reading, self.repair, canvas=self.canvas)
 
     def size_of(self, source: Source, is_volume: bool) -> PartialVoxelSize:
@@ -47,6 +61,8 @@ class SourceOptions:
         if self.factor and is_volume:
             if self.size:
                 raise ConfigError("give either `--factor` or `--voxel-size`, not both")
+            if not self.for_project:
+                y, x = y or UNKNOWN_PIXEL_SIZE, x or UNKNOWN_PIXEL_SIZE
             if not (y and x):
                 raise DataError(
                     f"{source.name}: the file does not state its pixel size, which a project needs; give "
@@ -81,7 +97,19 @@ class SourceOptions:
             keys["repair"] = True if kinds == ["slices"] else kinds
         if self.tissue_mask:
             keys["tissue_mask"] = self.tissue_mask
+        if self.scans:
+            keys["scans"] = list(self.scans)
         return keys
+
+    @property
+    def averages(self) -> bool:
+        """Whether scans or frames are averaged."""
+        return bool(self.scans) or self.reading.frames
+
+    @property
+    def pair_reading(self) -> Reading:
+        """The reading options that apply to pairs."""
+        return Reading(**{key: getattr(self.reading, key) for key in PAIR_READING_KEYS})
 
 
 DEFAULT_SOURCE_OPTIONS = SourceOptions()

@@ -161,6 +161,7 @@ class ModelProposal:
       last `derived` datasets.
     * other_proposals: a proposal for each other model.
     * holds_out: whether a few pairs are held out if none are named for testing.
+    * suits_restored: whether the restored data have the noise that the model is trained for.
     """
 
     model: GivenModel | ModelToTrain
@@ -171,6 +172,7 @@ class ModelProposal:
     tests: tuple[RawData, ...] = ()
     other_proposals: tuple[ModelProposal, ...] = ()
     holds_out: bool = True
+    suits_restored: bool = True
 
     @property
     def parts(self) -> tuple[ModelProposal, ...]:
@@ -213,7 +215,7 @@ class ModelProposal:
         """The names of the datasets that evaluate the model, each with the scale of its pairs, or 1."""
         if self.derived:
             # The last derived datasets are the test inputs, one for each of `tests`.
-            return {derived.name: 1 for derived in self.derived[-len(self.tests) :]}
+            return {derived.name: 1 for derived in self.derived[len(self.derived) - len(self.tests) :]}
         parts = {f"{data.name}_test": data.scale for data in self.tested}
         return parts | {data.name: data.scale for data in self.tests}
 
@@ -290,7 +292,8 @@ def propose(datasets: Sequence[RawData], wish: TrainingChoices) -> ModelProposal
         return _propose_from_pairs(training, _without_pairs(datasets))
     if noisy := _single_noisy_scans(datasets, task):
         note = "" if wish.for_project else STOPPED_TRAINING
-        raise ConfigError(f"{noisy[0].typed_path}: {SINGLE_SCANS}{note}")
+        frames = "; if a stack holds frames of one field, add `--frames`" if noisy[0].shape[0] > 1 else ""
+        raise ConfigError(f"{noisy[0].typed_path}: {SINGLE_SCANS}{frames}{note}")
     return _propose_from_clean(task, training, wish)
 
 
@@ -347,9 +350,8 @@ def with_given_model(datasets: Sequence[RawData], given: GivenModel) -> ModelPro
     if not given.named:
         return ModelProposal(given, tuple(datasets), reason="the data are restored by the pretrained models")
     restored = tuple(data for data in _without_pairs(datasets) if not volumetric or data.anisotropic)
-    tests = tuple(
-        _test_pairs(data) for data in suitable_training_data(datasets, given.task) if data.kind == "pairs"
-    )
+    pairs = (data for data in suitable_training_data(datasets, given.task) if data.kind == "pairs")
+    tests = tuple(_test_pairs(data) for data in pairs if not data.keys.scans)
     if not (restored or tests):
         supported = "an anisotropic volume" if volumetric else "images or a volume"
         raise ConfigError(
@@ -401,7 +403,7 @@ def _propose_from_clean(task: str, images: tuple[RawData, ...], wish: TrainingCh
         tests = ()
     elif not tests:
         training, tests = holding_out.split_images(training)
-    restored = images if wish.for_project else coarse
+    restored = images if wish.for_project or task == "emdiffuse-n" else coarse
     training = _large_enough_to_train(training)
 
     # Derive the degraded training pairs and test inputs.

@@ -1,12 +1,13 @@
 """Add training settings to each model that `proposal` has proposed.
 
-A *recipe* is a set of such settings: for fine-tuning, for self-supervised denoising, or as in the published
-paper. The tasks "vemdiffuse-i" and "vemdiffuse-a" fill the gaps between slices; the first learns from
+A *recipe* is a set of such settings: for fine-tuning, or as in the published paper.
+The tasks "vemdiffuse-i" and "vemdiffuse-a" fill the gaps between slices; the first learns from
 isotropic volumes, and the second from the xy planes of anisotropic ones. Shapes are (z, y, x).
 """
 
 from collections.abc import Sequence
 from dataclasses import replace
+from math import prod
 from typing import Any
 
 from emdiffuse.config import Model, Patches
@@ -19,12 +20,12 @@ from emdiffuse.patches.origins import split_bounds
 from emdiffuse.project.creation.proposal import ModelProposal, ModelToTrain, TrainingChoices
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
+from emdiffuse.training.expectations import log_expectations
 from emdiffuse.training.recipes import (
     DeviceKind,
     fine_tuning_recipe,
     fit_to_time_budget,
     measure_disturbances,
-    self_supervised_recipe,
 )
 from emdiffuse.training.starting_model import inherited_network_settings
 
@@ -41,29 +42,30 @@ def with_recipe(proposal: ModelProposal, wish: TrainingChoices, device: DeviceKi
     start = wish.start.path if wish.start else shipped_model_for(model.task)
     if wish.recipe == "published":
         keys = _published_recipe(proposal, model, wish)
-    elif model.noisy:
-        fine_tunes = wish.start or wish.recipe  # otherwise it is trained from scratch
-        shortest_side = min(smallest_shape(proposal)[1:])
-        keys = self_supervised_recipe(start if fine_tunes else None, device, shortest_side)
     else:
         keys = fine_tuning_settings(proposal, model, start, device)
     keys = fit_to_time_budget(keys, device, wish.minutes)
     if wish.start:
         keys["training"]["init_from"] = wish.start.weights
+    entry = {"task": model.task, "datasets": model.datasets, "factor": model.factors or None}
+    proposed = parse(Model, entry | keys)
+    shapes = [data.shape for data in proposal.sources]
+    log_expectations(model.name, proposed, sum(shape[0] for shape in shapes), sum(map(prod, shapes)))
     if wish.recipe != "published":
-        keys = _without_defaults(keys, model, has_own_start=bool(wish.start) or model.noisy)
+        keys = _without_defaults(keys, entry, model.noisy, has_own_start=bool(wish.start))
     settings = {key: value for key, value in keys.items() if value}
     other_proposals = tuple(with_recipe(part, wish, device) for part in proposal.other_proposals)
     return replace(proposal, model=replace(model, settings=settings), other_proposals=other_proposals)
 
 
-def _without_defaults(keys: dict[str, Any], model: ModelToTrain, has_own_start: bool) -> dict[str, Any]:
+def _without_defaults(
+    keys: dict[str, Any], entry: dict[str, Any], is_noisy: bool, has_own_start: bool
+) -> dict[str, Any]:
     """Return the limit of a recipe, and the keys that a model would not get by default."""
-    entry = {"task": model.task, "datasets": model.datasets, "factor": model.factors or None}
     # These keys decide what the other defaults are.
     stated = ("init_from", "minutes") if has_own_start else ("minutes",)
     training = {key: keys["training"][key] for key in stated if key in keys["training"]}
-    default = with_training_defaults(parse(Model, {**entry, "training": training}), model.noisy)
+    default = with_training_defaults(parse(Model, {**entry, "training": training}), is_noisy)
     proposed = parse(Model, entry | keys)
 
     def changed(name: str) -> dict[str, Any]:
@@ -84,7 +86,7 @@ def fine_tuning_settings(
     """
     shape = smallest_shape(proposal)
     side = min(shape[1:])
-    keys: dict[str, Any] = fine_tuning_recipe(model.task, start, device, side)
+    keys: dict[str, Any] = fine_tuning_recipe(model.task, start, device, side, model.noisy)
     patches = keys["patches"]
     if model.task == "vemdiffuse-i" and side < patches["size"]:
         patches["size"] = MIN_PATCH_SIZE

@@ -8,22 +8,23 @@ the same ratio of pixel sizes (`scale`). The workflow `folder` is that of the ne
 import os
 import re
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import groupby
 from pathlib import Path
 from typing import Any, Literal
 
 from emdiffuse.acquisition.discovery import InputDataset, with_distinct_names
 from emdiffuse.acquisition.frames.sources import open_pair_image
 from emdiffuse.acquisition.image_pairs import log_partners, typical_pair
-from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing
-from emdiffuse.acquisition.pairs.purpose import check_sides
+from emdiffuse.acquisition.pairs.layouts import HALVES, PairFiles, PairListing, find_fields
+from emdiffuse.acquisition.pairs.purpose import are_consecutive, check_sides
 from emdiffuse.acquisition.pairs.words import find_test_names
 from emdiffuse.config.extensions import uncompressed_name
 from emdiffuse.config.instruments import MAX_ISOTROPIC_RATIO, Instrument
 from emdiffuse.config.names import sanitise_name
-from emdiffuse.config.reading import DEFAULT_READING, Reading
-from emdiffuse.config.sources import parse_source, without_wildcards
+from emdiffuse.config.reading import Reading
+from emdiffuse.config.sources import parse_source, pattern_covering, without_wildcards
 from emdiffuse.config.voxel_sizes import complete_voxel_size
 from emdiffuse.project.creation.opening import DEFAULT_SOURCE_OPTIONS, SourceOptions
 from emdiffuse.readers.base import Source
@@ -32,6 +33,7 @@ from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import as_posix
 from emdiffuse.runtime.wording import abbreviated_list, plural
+from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 
 DataKind = Literal["volume", "images", "pairs"]
 UNKNOWN_VOXEL_SIZE: Size = (None, None, None)
@@ -69,7 +71,6 @@ class RawData:
     * groups: for each specimen or field, the names that select its pairs.
     * alignment: the method for the configuration, if the default would not do.
     * reserved_for_testing: the names that select the pairs which the owner keeps for testing.
-    * first_scans: the files of the first of some repeated scans.
     * further_keys: the configuration keys for the options in `opening`.
     """
 
@@ -86,18 +87,23 @@ class RawData:
     thickness: float | None = None
     has_voxel_size: bool = True
     groups: tuple[tuple[str, ...], ...] = ()
-    roles: tuple[str, str] | None = None
+    roles: tuple[str, ...] | None = None
     instrument: Instrument | None = None
     alignment: str | None = None
     keys: PairsKeys = PairsKeys()
     reserved_for_testing: tuple[str, ...] = ()
-    first_scans: tuple[str, ...] = ()
     opening: SourceOptions = DEFAULT_SOURCE_OPTIONS
     further_keys: dict[str, Any] = field(default_factory=dict, hash=False)
 
     def open_source(self) -> Source:
         """Open the source."""
         return self.opening.open(self.typed_path)
+
+    def with_cubic_voxels(self) -> RawData:
+        """Return a stack with its voxel size, or if that is incomplete, with a placeholder."""
+        if None not in self.size:
+            return self
+        return replace(self, size=(self.size[1] or UNKNOWN_PIXEL_SIZE,) * 3, has_voxel_size=False)
 
     @property
     def whole_size(self) -> tuple[float, float, float]:
@@ -146,20 +152,19 @@ def describe_dataset(
 ) -> list[RawData]:
     """Describe a dataset, or each kind of pairs in it; sources are made relative to the workflow `folder`."""
     if not dataset_input.pairs:
-        return [
-            _describe_source(
-                dataset_input, dataset_input.opened or opening.open(dataset_input.source), folder, opening
-            )
-        ]
-    pairs = _describe_kinds(Path(dataset_input.source), folder, dataset_input.pairs)
-    return [
-        replace(data, size=complete_voxel_size(opening.size, data.size), opening=opening) for data in pairs
-    ]
+        return [_describe_source(dataset_input, folder, opening)]
+    directory = Path(dataset_input.source)
+    listings = dataset_input.pairs
+    if len(listings) > 1:  # a series with two magnifications
+        kinds = [(listing, PairsKeys(scale=scale)) for scale, listing in enumerate(listings, 1)]
+    else:
+        kinds = _divide_by_scale(directory, listings[0], opening.pair_reading)
+    datasets = [describe_pairs(directory, folder, listing, keys, opening) for listing, keys in kinds]
+    return [replace(data, name=f"{data.name}_{data.scale}x") for data in datasets] if kinds[1:] else datasets
 
 
-def _describe_source(
-    dataset_input: InputDataset, source: Source, folder: Path, opening: SourceOptions
-) -> RawData:
+def _describe_source(dataset_input: InputDataset, folder: Path, opening: SourceOptions) -> RawData:
+    source = dataset_input.opened or opening.open(dataset_input.source)
     require_intensities(source, opening.reading)
     path = dataset_input.source
     is_volume = source.shape[0] > 1 and not opening.images
@@ -181,33 +186,48 @@ def _describe_source(
     return replace(data, opening=opening, further_keys=keys)
 
 
-def first_scans(data: RawData, folder: Path) -> list[RawData]:
-    """Return the first of some repeated scans, as images to restore."""
-    scans = [
-        scan
-        for path in data.first_scans
-        for scan in describe_dataset(InputDataset.from_source(path), folder, SourceOptions(images=True))
-    ]
-    return [replace(scan, size=data.size) for scan in scans]
+def averaged_scans(data: RawData, folder: Path) -> list[RawData]:
+    """Return the averages of some repeated scans, as data to restore; consecutive slices form a volume."""
+    (listing,) = data.found.pairs
+    fields = {field.name: field.scans for field in listing.fields}
+    if listing.pairs[0].page is None and are_consecutive(listing, data.opening.pair_reading):
+        fields = {f"{data.name}_mean": tuple(map(Path, listing.files()))}
+    opening = replace(data.opening, scans=listing.scans or ())
+    averages = []
+    for name, files in fields.items():
+        average = _describe_source(InputDataset.from_source(pattern_covering(files)), folder, opening)
+        average = replace(average, found=InputDataset.from_source(data.typed_path), name=sanitise_name(name))
+        averages.append(replace(average, instrument=data.instrument, thickness=data.thickness))
+    return averages
 
 
-def _describe_kinds(directory: Path, folder: Path, listings: Sequence[PairListing]) -> list[RawData]:
-    """Return a dataset for each kind of pairs."""
-    if len(listings) > 1:  # a series with two magnifications
-        kinds = [(listing, PairsKeys(scale=scale)) for scale, listing in enumerate(listings, 1)]
-    else:
-        kinds = [kind for listing in listings for kind in _divide_by_scale(directory, listing)]
-    datasets = []
-    for listing, keys in kinds:
-        check_sides(directory, listing)
-        datasets.append(describe_pairs(directory, folder, listing, keys))
-        log_partners(str(directory), listing.pairs)
-    if len(datasets) > 1:
-        datasets = [replace(data, name=f"{data.name}_{data.scale}x") for data in datasets]
-    return datasets
+def halves_of_movies(movies: Sequence[RawData], folder: Path) -> Iterator[RawData]:
+    """Yield the pairs of the even and the odd frames of some movies, for each folder that holds them."""
+    for root, members in groupby(movies, lambda data: data.found.root):
+        first, *others = members
+        paths = {Path(data.typed_path) for data in (first, *others)}
+        listing = find_fields(root, scans=HALVES, reading=first.opening.pair_reading)
+        names = tuple(pair.name for pair in listing.pairs if pair.moving in paths)
+        only = names if len(names) < len(listing.pairs) else ()
+        listing = listing.select({"only": only} if only else {}, root)
+        pairs = describe_pairs(root, folder, listing, PairsKeys(HALVES, only=only), first.opening)
+        yield replace(pairs, name=f"{pairs.name}_halves")
 
 
-def _divide_by_scale(directory: Path, listing: PairListing) -> list[tuple[PairListing, PairsKeys]]:
+def input_stacks(data: RawData) -> Iterator[RawData]:
+    """Yield the stacks whose pages are the inputs of pairs for denoising."""
+    for listing in data.found.pairs if data.scale == 1 and not data.keys.scans else ():
+        stacks = dict.fromkeys(pair.moving for pair in listing.pairs if pair.page is not None)
+        for number, path in enumerate(stacks):
+            stack = _describe_source(
+                InputDataset.from_source(path), Path(), SourceOptions(data.opening.pair_reading)
+            )
+            yield replace(stack.with_cubic_voxels(), name=f"{data.name}_stack_{number}")
+
+
+def _divide_by_scale(
+    directory: Path, listing: PairListing, reading: Reading
+) -> list[tuple[PairListing, PairsKeys]]:
     """Divide pairs whose subfolders differ in the ratio of their sizes."""
     whole = [(listing, PairsKeys(scans=listing.scans))]
     # Take one pair from each subfolder, and compare the widths of its two images.
@@ -217,7 +237,7 @@ def _divide_by_scale(directory: Path, listing: PairListing) -> list[tuple[PairLi
         return whole
     subfolders = defaultdict(list)
     for name, pair in examples.items():
-        coarse, fine = (open_pair_image(path, DEFAULT_READING).shape[2] for path in (pair.moving, pair.fixed))
+        coarse, fine = (open_pair_image(path, reading).shape[2] for path in (pair.moving, pair.fixed))
         subfolders[round(fine / coarse)].append(name)
     if len(subfolders) == 1:
         return whole
@@ -226,7 +246,7 @@ def _divide_by_scale(directory: Path, listing: PairListing) -> list[tuple[PairLi
 
 
 def describe_pairs(
-    directory: Path, folder: Path, listing: PairListing, keys: PairsKeys, reading: Reading = DEFAULT_READING
+    directory: Path, folder: Path, listing: PairListing, keys: PairsKeys, opening: SourceOptions
 ) -> RawData:
     """Return the dataset for pairs of one kind.
 
@@ -234,6 +254,10 @@ def describe_pairs(
     * folder: the workflow folder, to which the source is made relative.
     """
     path = str(directory)
+    reading = opening.pair_reading
+    if opening.for_project:  # whose conversion, which says the same, comes much later
+        check_sides(directory, listing, reading)
+        log_partners(path, listing.pairs)
     typical = typical_pair(listing, reading)
     _, target = typical.at_scale(typical.scale, reading.crop)
     if typical.scale > 2:
@@ -249,29 +273,28 @@ def describe_pairs(
         logger.info(
             "%s: %s will not be trained on, as its name asks", path, abbreviated_list(reserved_for_testing, 3)
         )
-    if listing.unpaired and all(file in marks for file in listing.unpaired):  # test images without targets
+    if listing.unpaired:
+        logger.warning(
+            "%s: %s will be left out, for lack of a partner", path, abbreviated_list(listing.unpaired, 3)
+        )
         keys = replace(keys, keep_going=True)
-
-    # For repeated scans, find the first file of each field.
-    scans: dict[str, str] = {}
-    for pair in listing.pairs if listing.scans else ():
-        scans.setdefault(pair.field, str(pair.moving))
     height, width = target.shape
     return RawData(
         typed_path=path,
-        found=InputDataset.from_source(path),
+        found=replace(InputDataset.from_source(path), pairs=(listing,)),
         name=_dataset_name(path),
         source=path_for_config(path, folder),
         kind="pairs",
         shape=(len(listing.pairs), height, width),
         dtype=target.dtype.name,
-        size=typical.sources[1].voxel_size or UNKNOWN_VOXEL_SIZE,  # that of the clean image
+        size=complete_voxel_size(opening.size, typical.sources[1].voxel_size),  # that of the clean image
         scale=typical.scale,
         groups=_independent_groups(listing.pairs),
         roles=listing.roles,
         keys=keys,
         reserved_for_testing=reserved_for_testing,
-        first_scans=tuple(dict.fromkeys(scans.values())),
+        opening=opening,
+        further_keys=SourceOptions(reading).dataset_keys(is_volume=False),
     )
 
 

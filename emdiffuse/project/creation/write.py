@@ -172,7 +172,7 @@ def _sheet_row(data: RawData) -> dict[str, str]:
         if data.source.startswith((*FORMULA_PREFIXES, " ", "'"))
         else data.source,
         **{
-            axis: f"{side:.15g}" if data.has_voxel_size else ""
+            axis: f"{side:.15g}" if data.has_voxel_size or data.kind == "volume" else ""
             for axis, side in zip("zyx", data.size, strict=True)
         },
         "override": "true" if data.opening.override else "",

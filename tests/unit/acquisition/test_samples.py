@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 
 import emdiffuse
 from emdiffuse.acquisition import samples as sampling
-from emdiffuse.acquisition.pairs.layouts import find_pairs
+from emdiffuse.acquisition.pairs.layouts import find_fields
 from emdiffuse.acquisition.pairs.names import InputSide
 from emdiffuse.acquisition.pairs.pixels import compare_files
 from emdiffuse.cli import app
@@ -119,7 +119,7 @@ def test_command_says_how_to_get_the_real_image(tiny_samples, tmp_path, monkeypa
 @pytest.mark.slow
 @pytest.mark.parametrize(("folder", "is_coarser"), [("pairs", False), ("zoom_pairs", True)])
 def test_partners_show_the_same_field_and_other_pairs_their_own(samples, folder, is_coarser):
-    first, second, *_ = find_pairs(samples / folder).pairs
+    first, second, *_ = find_fields(samples / folder).pairs
     partners = compare_files([first.moving, first.fixed], Reading())
     assert (partners.side, partners.is_coarser) == (InputSide.FIRST, is_coarser)
     assert compare_files([first.moving, second.fixed], Reading()).side is InputSide.UNRELATED

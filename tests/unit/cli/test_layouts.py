@@ -108,8 +108,8 @@ def datasets_of(raw, tmp_path, monkeypatch):
         sources.append(source)
         raise Settled
 
-    monkeypatch.setattr("emdiffuse.project.creation.initialise._choose_models", settle)
-    monkeypatch.setattr("emdiffuse.enhance.adapt._proposal", settle)
+    monkeypatch.setattr("emdiffuse.project.creation.initialise.choose_models", settle)
+    monkeypatch.setattr("emdiffuse.project.creation.adaptation.choose_models", settle)
     monkeypatch.setattr("emdiffuse.enhance.many_files.for_each_file", record_batch)
     monkeypatch.setattr("emdiffuse.enhance.settings.Enhancement.load_model", lambda _: None)
     monkeypatch.setattr("emdiffuse.enhance.check_files.for_each_file", record_batch)

@@ -36,9 +36,7 @@ def test_untrained_network_loses_to_the_shipped_one_and_not_conversely(
     options = {"factor": 4} if shipped == "vemdiffuse" else {"neighbours": values.ndim == 3}
     worse, better = (Restored.of(values, model, **options) for model in (poor, shipped))
     volume = volume_to_test(better)
-    lost = judge(
-        volume, model_in_folder(poor), worse.decision, better.decision, needs_gain=shipped == "emdiffuse-r"
-    )
+    lost = judge(volume, model_in_folder(poor), worse.decision, better.decision)
     won = judge(volume, better.decision.model, better.decision, worse.decision)
     assert won.use_trained and "better" in won.reason
     assert not lost.use_trained and test in lost.reason
@@ -132,7 +130,6 @@ def test_only_a_win_on_real_pairs_with_the_same_noise_spares_the_test(
 def test_model_fails_only_for_a_fault_or_a_clear_loss(gain, error, fault, passes):
     measurement = Measurement(Improvement(gain, error), "estimated", "data", fault)
     assert verdict_of_test(measurement).use_trained == passes
-    assert verdict_of_test(measurement, needs_gain=True).use_trained == (passes and gain > 0)
 
 
 def test_data_that_are_too_few_for_a_test_refuse_nothing(specimen, tmp_path):

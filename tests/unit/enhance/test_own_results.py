@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 import emdiffuse
 from emdiffuse.acquisition.discovery import DiscoveryOptions, find_datasets
-from emdiffuse.acquisition.pairs.layouts import find_pairs
+from emdiffuse.acquisition.pairs.layouts import find_fields
 from emdiffuse.cli import app
 from emdiffuse.enhance.results import is_result
 from emdiffuse.readers import source_files
@@ -57,7 +57,7 @@ def test_own_files_are_passed_over_wherever_a_folder_is_read(run):
     assert len(Path("project/datasets.tsv").read_text(encoding="utf-8").splitlines()) == 4
     shutil.copytree("day1", "pairs/noisy", ignore=shutil.ignore_patterns("*.mrc"))
     shutil.copytree("day2", "pairs/clean")
-    assert find_pairs(Path("pairs")).unpaired == ()
+    assert find_fields(Path("pairs")).unpaired == ()
 
 
 @pytest.mark.exhaustive

@@ -17,13 +17,13 @@ import emdiffuse
 from emdiffuse.config import Model, Sampler
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.imaging.warping import identity_map, warp
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.held_out import HeldOutRegion, read_regions
+from emdiffuse.project.creation.adaptation import adapt
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training import comparison

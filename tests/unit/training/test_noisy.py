@@ -8,7 +8,7 @@ import tifffile
 from helpers import snapshot, write_pairs, write_volume
 from learning import open_patches
 
-from emdiffuse.acquisition.pairs.layouts import find_pairs
+from emdiffuse.acquisition.pairs.layouts import find_fields
 from emdiffuse.config import Model, Sampler
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.specs import NativeSpec
@@ -47,10 +47,10 @@ def test_denoiser_trains_on_two_noisy_scans(specimen, tmp_path):
         (tmp_path / "scans" / scan).mkdir(parents=True)
         for field, image in enumerate(noisy(clean, seed=number)):
             tifffile.imwrite(tmp_path / f"scans/{scan}/{field}.tif", image)
-    result = find_pairs(tmp_path / "scans", scans=("one", "two", "three"))
+    result = find_fields(tmp_path / "scans", scans=("one", "two", "three"))
     assert len(result.pairs) == 8 and result.pairs[0].name == "0/one-two"
     with pytest.raises(DataError, match=r"scans.*four"):
-        find_pairs(tmp_path / "scans", scans=("one", "four"))
+        find_fields(tmp_path / "scans", scans=("one", "four"))
     first, second = noisy(clean, seed=0), noisy(clean, seed=1)
     store = write_pairs(tmp_path / "a.ome.zarr", list(zip(first, second, strict=True)), scans=("one", "two"))
     patches = cut(tmp_path, [store], settings())

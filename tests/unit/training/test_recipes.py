@@ -9,7 +9,7 @@ import torch
 from learning import TINY_NETWORK, save_tiny_model
 from torch.utils.flop_counter import FlopCounterMode
 
-from emdiffuse.config import Config, Model, Network, read_config
+from emdiffuse.config import Config, Model, read_config
 from emdiffuse.config.defaults import with_training_defaults
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import model_folder
@@ -174,17 +174,21 @@ def test_denoiser_of_other_inputs_is_not_fine_tuned_on_pairs(tmp_path, keys):
         fine_tuning_recipe("emdiffuse-n", str(save_tiny_model(tmp_path / "start", **keys)), "cpu")
 
 
-def test_denoiser_without_clean_images_is_shallow_on_a_cpu_and_has_no_mean_network(tmp_path):
-    def model(start, device):
-        return Model(
-            task="emdiffuse-n", datasets=["a"], **recipes.self_supervised_recipe(start, device, side=500)
-        )
+def test_denoiser_of_repeated_scans_is_fine_tuned_without_what_needs_clean_images():
+    recipe = fine_tuning_recipe("emdiffuse-n", "emdiffuse-n", "gpu", is_noisy=True)
+    model = Model(task="emdiffuse-n", datasets=["a"], **recipe)
+    assert model.training.init_from == "emdiffuse-n"
+    assert not (
+        model.training.uncertainty_share or model.network.reverse_process or model.augmentation.scan_noise
+    )
 
-    start = str(save_tiny_model(tmp_path / "start", network={"mean": TINY_NETWORK}))
-    on_cpu, on_gpu, tuned = model(None, "cpu"), model(None, "gpu"), model(start, "cpu")
-    assert (on_cpu.network.blocks, on_gpu.network.blocks, on_gpu.patches.size) == (1, 2, 128)
-    assert (tuned.training.init_from, tuned.network.channels, tuned.network.mean) == (start, 8, None)
-    assert model("emdiffuse-n", "cpu").network == Network()
+
+def test_more_time_and_smaller_images_allow_more_pairs():
+    def count(minutes, side):
+        return recipes.usable_pair_count(minutes, side**2, "cpu")
+
+    assert count(60, 100) > count(10, 100) > count(10, 2000)
+    assert count(0.01, 10_000) > 2, "some pairs must be held out"
 
 
 def test_noise_is_measured_relative_to_the_range_of_the_tissue():

@@ -15,7 +15,6 @@ from safetensors.torch import load_file
 import emdiffuse
 from emdiffuse.config import Model, Sampler
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.backups import backup_folder
 from emdiffuse.models.description import read_description, training_sources
@@ -23,6 +22,7 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.held_out import read_regions
+from emdiffuse.project.creation.adaptation import adapt
 from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.runtime.status import TRAINING_STATUS_FILE
 from emdiffuse.stores.provenance import stage_provenance, without_paths

@@ -118,7 +118,8 @@ class RawInput:
     @property
     def last_file(self) -> Path | None:
         """The file with which a stack ends at present; None for other data, or if a rule makes them."""
-        ordered = ordered_files(self.location, self.inputs() + self.waiting) if self.dataset.source else {}
+        is_series = self.dataset.source and not self.dataset.scans
+        ordered = ordered_files(self.location, self.inputs() + self.waiting) if is_series else {}
         # The waiting files come last, so this is the file just before them.
         return list(ordered)[-1 - len(self.waiting)] if ordered else None
 
@@ -166,8 +167,8 @@ class RawInput:
         return {self._name_of(Path(source.path)) for source in self._sources}
 
     def _name_of(self, file: Path) -> str:
-        """Return what identifies a file: its name, or for pairs its path, since their names may repeat."""
-        return str(file) if self.dataset.pairs else file.name
+        """Return what identifies a file: its name, or its path where names repeat, as in pairs and scans."""
+        return str(file) if self.dataset.pairs or self.dataset.scans else file.name
 
     def _has_converted(self, file: Path) -> bool:
         return self._name_of(file) in self._recorded_names
@@ -413,7 +414,11 @@ class RawInput:
     def _list_files(self) -> None:
         from emdiffuse.acquisition.pairs.layouts import dataset_pairs
 
-        if self.dataset.pairs is None:
+        if self.dataset.scans:
+            from emdiffuse.acquisition.frames.sources import files_of_scans
+
+            self.files = [file for own in files_of_scans(self.location, self.dataset.scans) for file in own]
+        elif self.dataset.pairs is None:
             reading = self.dataset.reading
             files = arrived_files(self.location, source_files(self.location), reading)
             self.waiting = waiting_files(

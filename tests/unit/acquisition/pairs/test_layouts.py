@@ -12,7 +12,7 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.acquisition.pairs import layouts
-from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing, find_pairs
+from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing, find_fields
 from emdiffuse.acquisition.pairs.names import files_by_field
 from emdiffuse.config import Model
 from emdiffuse.config.reading import Crop, Reading
@@ -204,30 +204,30 @@ def test_known_layout_ignores_hidden_folders_and_other_files():
     for number in range(9):
         Path(f"c/l/wf_{number}.txt").touch()
     pair = PairFiles("c/l/1", "c", "l", Path("c/l/wf_1.tif"), Path("c/l/GT_1.tif"), "c/1")
-    assert find_pairs(HERE) == PairListing((pair,), ("c/l/wf_2.tif", "c/l/gt_3.tif"))
-    assert "1 specimen x 1 level, 1 pair; 2 images" in find_pairs(HERE).summary()
+    assert find_fields(HERE) == PairListing((pair,), ("c/l/wf_2.tif", "c/l/gt_3.tif"))
+    assert "1 specimen x 1 level, 1 pair; 2 images" in find_fields(HERE).summary()
 
 
 def test_only_results_that_are_named_as_such_are_no_partners():
     create("gt_a gt_b_restored gt_c_restored wf_c_restored")
     for name in ("wf_a.tif", "wf_b_restored.tif"):
         tifffile.imwrite(name, np.ones((8, 8), np.uint8), software="emdiffuse")
-    assert partners(find_pairs(HERE)) == ["wf_a>gt_a", "wf_c_restored>gt_c_restored"]
+    assert partners(find_fields(HERE)) == ["wf_a>gt_a", "wf_c_restored>gt_c_restored"]
 
 
 def test_roles_replace_the_known_words_of_a_pattern():
     create("c/l/1-Fast c/l/1-slow")
     pattern = "{specimen}/{level}/{field}-{role}.tif"
-    assert partners(find_pairs(HERE, pattern, roles=("FAST", "slow"))) == ["c/l/1-Fast>c/l/1-slow"]
+    assert partners(find_fields(HERE, pattern, roles=("FAST", "slow"))) == ["c/l/1-Fast>c/l/1-slow"]
     with pytest.raises(DataError, match=r"first file is c/l/1-Fast\.tif, and \{role\} is one of a or b$"):
-        find_pairs(HERE, pattern, roles=("a", "b"))
+        find_fields(HERE, pattern, roles=("a", "b"))
     with pytest.raises(layouts.NoPairsError, match=r"in 'a' and 'b' \(the first is c/l/1-Fast\.tif\)"):
-        find_pairs(HERE, roles=("a", "b"))
+        find_fields(HERE, roles=("a", "b"))
 
 
 def test_images_without_a_partner_are_listed_for_both_roles():
     create("a/1 a/2 b/1 b/3 c/1")
-    listing = find_pairs(HERE, roles=("b", "a"))
+    listing = find_fields(HERE, roles=("b", "a"))
     assert (partners(listing), listing.unpaired) == (["b/1>a/1"], ("a/2.tif", "b/3.tif"))
 
 
@@ -239,17 +239,17 @@ def test_repeated_scans_are_paired_successively(form, pattern):
     p, q, r = (form.format(role=role, field="1") for role in "pqr")
     single = form.format(role="q", field="2")
     create(f"{p} {q} {r} {single}")
-    listing = find_pairs(HERE, pattern, scans=["p", "q", "r"])
+    listing = find_fields(HERE, pattern, scans=["p", "q", "r"])
     assert partners(listing) == [f"{p}>{q}", f"{q}>{r}"]
     assert [pair.name for pair in listing.pairs] == ["1/p-q", "1/q-r"]
     assert (listing.unpaired, listing.scans, listing.roles) == ((f"{single}.tif",), ("p", "q", "r"), None)
     with pytest.raises(DataError, match=f"no two scans named p and q .* first file is {p}.tif;"):
-        find_pairs(HERE, "{role}+{field}.tif", scans=["p", "q"])
+        find_fields(HERE, "{role}+{field}.tif", scans=["p", "q"])
 
 
 def test_repeated_scans_keep_a_known_layout_although_one_is_absent():
     create("cell/l/p_1 cell/l/q_1")
-    assert [pair.specimen for pair in find_pairs(HERE, scans=["p", "q", "r"]).pairs] == ["cell"]
+    assert [pair.specimen for pair in find_fields(HERE, scans=["p", "q", "r"]).pairs] == ["cell"]
 
 
 def test_sample_is_spread_evenly():
@@ -269,7 +269,7 @@ def test_selection_takes_names_folders_and_patterns():
 def test_high_is_the_input_only_if_its_images_say_so(noise, expected):
     scan("high/1", noise)
     scan("low/1", 5)
-    assert partners(find_pairs(HERE)) == [expected]
+    assert partners(find_fields(HERE)) == [expected]
 
 
 def test_single_series_is_paired_unless_numbers_count_slices():
@@ -281,9 +281,9 @@ def test_single_series_is_paired_unless_numbers_count_slices():
         PairFiles(f"r/a_{n}", "r", f"dwell_time_{n}", Path(f"r/a_{n}.tif"), Path("r/a_10.tif"), "r/a")
         for n in (1, 2)
     )
-    assert find_pairs(HERE) == PairListing(pairs, ("r/b_1.tif",))
+    assert find_fields(HERE) == PairListing(pairs, ("r/b_1.tif",))
     with pytest.raises(layouts.NoPairsError):
-        find_pairs(HERE, pair_numbers=False)
+        find_fields(HERE, pair_numbers=False)
 
 
 @pytest.mark.parametrize(
@@ -291,7 +291,7 @@ def test_single_series_is_paired_unless_numbers_count_slices():
 )
 def test_scale_chooses_between_two_magnifications(scale, expected, wide):
     create("a_2w_1 a_4w_1 a_4w_9 b_4w_1 b_4w_9")
-    listing = find_pairs(HERE, scale=scale)
+    listing = find_fields(HERE, scale=scale)
     assert partners(listing) == [expected, "b_4w_1>b_4w_9"]
     assert [pair.wide for pair in listing.pairs] == [wide, False]
 
@@ -300,28 +300,28 @@ def test_several_clear_pairings_must_be_chosen_from():
     for name, noise in (("a/1", 0), ("b/1", 8), ("c/1", 20)):
         scan(name, noise)
     with pytest.raises(DataError, match=r"'b' and 'a' and 'c' show .* `roles: \['b', 'a'\]`"):
-        find_pairs(HERE)
+        find_fields(HERE)
 
 
 def test_equal_scans_are_those_that_share_a_role_with_the_likeliest_pairing():
     for folder, name in product("abc", "xy"):
         scan(f"{folder}/{name}", 10)
     with pytest.raises(layouts.EqualScansError, match=r"`roles: \['x', 'y'\]`") as caught:
-        find_pairs(HERE)
+        find_fields(HERE)
     assert caught.value.scans == ("x", "y")
     for folder in "abc":
         Path(folder, "y.tif").unlink()
     with pytest.raises(layouts.EqualScansError, match=r"'a' and 'b' and 'c' .* `roles: \['a', 'b'\]`"):
-        find_pairs(HERE)
+        find_fields(HERE)
 
 
 @pytest.mark.parametrize("names", ["BSE/x SE/x", "r/x_BSE r/x_SE"])
 def test_detectors_are_paired_only_on_request(names):
     for name, noise in zip(names.split(), (20, 0), strict=True):
         scan(name, noise)
-    assert len(find_pairs(HERE).pairs) == 1
+    assert len(find_fields(HERE).pairs) == 1
     with pytest.raises(layouts.DetectorsError, match="look like two detectors"):
-        find_pairs(HERE, pair_detectors=False)
+        find_fields(HERE, pair_detectors=False)
 
 
 @pytest.mark.parametrize(
@@ -332,7 +332,7 @@ def test_unrelated_images_are_an_error_only_if_their_folders_name_scans(names, s
     for number, name in enumerate(names.split()):
         scan(name, 10, number)
     with pytest.raises(DataError, match=f"the first is {names.split()[0]}.tif") as caught:
-        find_pairs(HERE)
+        find_fields(HERE)
     assert isinstance(caught.value, layouts.NoPairsError) != seem_pairs
 
 
@@ -357,29 +357,29 @@ def test_stack_is_named_by_one_varying_number(names, is_stack):
 def test_stacks_of_equal_length_are_paired_by_their_selected_pages():
     for name, depth in (("wf_a", 5), ("gt_a", 5), ("wf_b", 5), ("gt_b", 2)):
         save_stack(f"{name}.tif", depth)
-    listing = find_pairs(HERE, reading=Reading(crop={"z": (1, 4)}, without=(2,)))
+    listing = find_fields(HERE, reading=Reading(crop={"z": (1, 4)}, without=(2,)))
     assert [(pair.name, pair.field, pair.page) for pair in listing.pairs] == [
         ("a/1", "/a/1", 1),
         ("a/3", "/a/3", 3),
         ("b", "/b", None),
     ]
-    assert len(find_pairs(HERE, reading=Reading(crop={"y": (1, 4)})).pairs) == 6
+    assert len(find_fields(HERE, reading=Reading(crop={"y": (1, 4)})).pairs) == 6
     with pytest.raises(DataError, match="leave none of its 5 pages"):
-        find_pairs(HERE, reading=Reading(crop={"z": (2, 3)}, without=(2,)))
+        find_fields(HERE, reading=Reading(crop={"z": (2, 3)}, without=(2,)))
 
 
 def test_extension_of_a_pattern_stands_for_its_format():
     for name in ("a/wf.tif", "a/gt.TIFF", "b/wf.png", "b/gt.png"):
         Path(name).parent.mkdir(exist_ok=True)
         Path(name).touch()
-    assert partners(find_pairs(HERE, "{field}/{role}.tif")) == ["a/wf>a/gt"]
+    assert partners(find_fields(HERE, "{field}/{role}.tif")) == ["a/wf>a/gt"]
 
 
 @pytest.mark.parametrize("pattern", ["{role}/{field}{field}.tif", "{role}/{field}{day}.tif", "{role}.tif"])
 def test_malformed_pattern_is_refused(pattern):
     create("wf/1 gt/1")
     with pytest.raises(DataError, match="once each"):
-        find_pairs(HERE, pattern)
+        find_fields(HERE, pattern)
 
 
 @pytest.mark.parametrize(("noisier", "cleaner"), ["ab", "ba"])
@@ -387,12 +387,12 @@ def test_most_fields_decide_which_side_is_the_input(noisier, cleaner):
     for number, noise in enumerate((5, 20, 20)):
         scan(f"{noisier}/{number}", noise, number)
         scan(f"{cleaner}/{number}", 5, number)
-    assert find_pairs(HERE).roles == (noisier, cleaner)
+    assert find_fields(HERE).roles == (noisier, cleaner)
 
 
 def test_files_named_by_role_are_not_a_series(tmp_path):
     for number in range(3):
         for role in ("noisy", "clean"):
             (tmp_path / f"{role}_{number}.tif").touch()
-    names = {(pair.moving.name, pair.fixed.name) for pair in find_pairs(tmp_path).pairs}
+    names = {(pair.moving.name, pair.fixed.name) for pair in find_fields(tmp_path).pairs}
     assert names == {(f"noisy_{n}.tif", f"clean_{n}.tif") for n in range(3)}

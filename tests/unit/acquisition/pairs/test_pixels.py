@@ -152,7 +152,7 @@ def test_blurred_image_is_recognised(tmp_path):
 
 @pytest.mark.parametrize(
     ("values", "reason"),
-    [(ramp(2, 8, 9), "the file contains 2;"), (np.full((8, 9), 7, "u1"), "every pixel is 7;")],
+    [(ramp(2, 8, 9), "too small"), (np.full((8, 9), 7, "u1"), "every pixel is 7;")],
 )
 def test_stack_or_blank_image_is_refused(tmp_path, values, reason):
     with pytest.raises(DataError, match=reason):

@@ -10,9 +10,7 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.pairs.layouts import (
     DetectorsError,
-    EqualScansError,
-    TwoMagnificationsError,
-    find_pairs,
+    find_fields,
 )
 from emdiffuse.acquisition.pairs.purpose import PairSearch, check_sides, find_pair_listings
 from emdiffuse.config.reading import Reading
@@ -49,7 +47,7 @@ def search(**options):
 
 
 def check(**options):
-    check_sides("raw", find_pairs(Path("raw"), reading=READING, **options), READING)
+    check_sides("raw", find_fields(Path("raw"), reading=READING, **options), READING)
 
 
 def test_roles_that_no_file_has_are_ignored():
@@ -94,31 +92,27 @@ def test_one_of_two_detectors_must_be_chosen():
         ("BSE/x SE/x", {"is_declared_otherwise": True}, "raw/BSE or raw/SE"),
         ("x_BSE x_SE", {"has_slices": True}, "pattern such as 'raw/*"),
         ("x_a x_b", {}, "`pairs.scans`"),
-        ("a/x b/x", {"is_declared_otherwise": True, "has_slices": True}, ""),
+        ("a/x b/x", {"is_declared_otherwise": True, "has_slices": True}, "`roles: ['a', 'b']`"),
     ],
 )
 def test_unusable_pairs_may_be_other_data(caplog, names, options, advice):
     save_pair(names, noises=(10, 10))
     assert search(**options) == []
-    assert advice in caplog.text if advice else not caplog.text
+    assert advice in caplog.text
 
 
-def test_only_a_project_takes_both_magnifications():
+def test_series_of_two_magnifications_gives_two_listings():
     for name in ("r/a_2w_1", "r/a_4w_1", "r/a_4w_9"):
         save(name)
-    with pytest.raises(TwoMagnificationsError):
-        search()
-    assert [found.pairs[0].moving.stem for found in search(for_project=True)] == ["a_4w_1", "a_2w_1"]
+    assert [found.pairs[0].moving.stem for found in search()] == ["a_4w_1", "a_2w_1"]
 
 
-def test_only_a_project_takes_repeated_scans_unless_they_are_copies():
+def test_repeated_scans_are_taken_unless_they_are_copies():
     save_pair("a/x b/x", noises=(10, 10))
-    with pytest.raises(EqualScansError):
-        search()
-    assert search(for_project=True)[0].scans == ("a", "b")
+    assert search()[0].scans == ("a", "b")
     Path("raw/b/x.tif").write_bytes(Path("raw/a/x.tif").read_bytes())
     with pytest.raises(DataError, match="raw: 'a' and 'b' are copies"):
-        search(for_project=True)
+        search()
 
 
 @pytest.mark.parametrize(
@@ -127,7 +121,7 @@ def test_only_a_project_takes_repeated_scans_unless_they_are_copies():
 def test_repeated_scans_in_one_folder_need_several_unrelated_fields(fields, are_scans):
     for name, field in fields.items():
         save_pair(f"{name}_aa {name}_bb", field, noises=(10, 10))
-    assert bool(search(for_project=True)) == are_scans
+    assert bool(search()) == are_scans
 
 
 @pytest.mark.parametrize(
@@ -176,7 +170,7 @@ def test_coarser_targets_are_refused_unless_the_inputs_are_wide_or_repeated_scan
     with pytest.raises(DataError, match=r"`roles: \['gt', 'wf'\]`"):
         check(roles=("wf", "gt"))
     check(scans=("wf", "gt"))
-    listing = find_pairs(Path("raw"), reading=READING)
+    listing = find_fields(Path("raw"), reading=READING)
     check_sides("raw", replace(listing, pairs=(replace(listing.pairs[0], wide=True),)), READING)
 
 

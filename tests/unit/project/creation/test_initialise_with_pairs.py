@@ -8,7 +8,7 @@ import tifffile
 from pair_folders import find_training_pairs
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.acquisition.pairs.layouts import dataset_pairs, find_pairs
+from emdiffuse.acquisition.pairs.layouts import dataset_pairs, find_fields
 from emdiffuse.acquisition.pairs.words import find_test_names
 from emdiffuse.config import read_config
 from emdiffuse.config.instruments import Instrument
@@ -74,7 +74,7 @@ def test_two_detectors_are_pairs_only_on_request(form, names, noises, caplog):
 
 def test_configuration_may_still_pair_two_detectors():
     save_detectors("run/{role}/slice_{z}.tif", ("ESB", "SE2"))
-    assert find_pairs(Path("run")).roles == ("ESB", "SE2")
+    assert find_fields(Path("run")).roles == ("ESB", "SE2")
 
 
 @pytest.mark.parametrize(("names", "doubted"), [(("fast", "slow"), False), (("upper", "lower"), True)])
@@ -142,10 +142,10 @@ def test_equally_noisy_scans_predict_each_other(form, scans):
 
 
 @pytest.mark.exhaustive
-def test_scans_in_one_folder_are_restored_by_a_given_model():
+def test_means_of_scans_in_one_folder_are_restored_by_a_given_model():
     for number, scan in np.ndindex(2, 2):
         save(f"data/f{number}-{'ab'[scan]}.tif", field(number), 10)
-    assert len(project("data", model=GivenModel("emdiffuse-n", "emdiffuse-n")).restorations) == 4
+    assert len(project("data", model=GivenModel("emdiffuse-n", "emdiffuse-n")).restorations) == 2
 
 
 @pytest.mark.parametrize(

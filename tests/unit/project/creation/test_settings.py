@@ -28,14 +28,9 @@ def recipe(proposed, wish=TrainingChoices(), device="cpu"):  # noqa: B008
 
 
 @pytest.mark.parametrize(
-    ("wish", "start"),
-    [
-        (TrainingChoices(), None),
-        (TrainingChoices(recipe="fine-tune"), "emdiffuse-n"),
-        (TrainingChoices(start=START), "../start"),
-    ],
+    ("wish", "start"), [(TrainingChoices(), None), (TrainingChoices(start=START), "../start")]
 )
-def test_denoiser_without_clean_images_is_fine_tuned_only_on_request(wish, start):
+def test_denoiser_without_clean_images_states_only_a_start_that_is_not_the_default(wish, start):
     keys = recipe(proposal("emdiffuse-n", [data()], noisy=True), wish)
     assert keys["training"].get("init_from") == start
 

@@ -17,7 +17,7 @@ from emdiffuse.project.creation.survey import PairsKeys, RawData
 
 @pytest.fixture(autouse=True)
 def _unchecked_sides(monkeypatch):
-    monkeypatch.setattr(survey, "check_sides", lambda directory, listing: None)
+    monkeypatch.setattr(survey, "check_sides", lambda *_: None)
 
 
 def data(kind="volume", size=(None, None, None), name="a", **fields):
@@ -96,25 +96,16 @@ def test_series_with_two_magnifications_states_both_scales():
     [
         (["train/a", "test/a", "test/b"], (), ("test",), False),
         (["train/a"], ("test/x.tif",), (), True),
-        (["train/a"], ("test/x.tif", "train/y.tif"), (), False),
-        (["test/a"], ("train/y.tif",), (), False),
+        (["train/a"], ("test/x.tif", "train/y.tif"), (), True),
+        (["test/a"], ("train/y.tif",), (), True),
     ],
 )
 def test_names_reserve_pairs_for_testing(names, unpaired, reserved, keep_going, caplog):
     caplog.set_level("INFO", "emdiffuse")
     listing = PairListing(tuple(pair(name) for name in names), unpaired)
-    found = survey.describe_pairs(Path("data"), Path(), listing, PairsKeys())
+    found = survey.describe_pairs(Path("data"), Path(), listing, PairsKeys(), SourceOptions())
     assert (found.reserved_for_testing, found.keys.keep_going) == (reserved, keep_going)
     assert ("data: test will not be trained on" in caplog.text) == bool(reserved)
-
-
-def test_first_scan_of_each_field_is_an_image_to_restore():
-    pairs = (pair("a1", field="a"), pair("a2", field="a"), pair("b1", field="b"))
-    (scans,) = describe(PairListing(pairs, (), scans=("in", "out")), size=(4, 4, 4))
-    assert [(scan.source, scan.kind, scan.size) for scan in survey.first_scans(scans, Path())] == [
-        ("data/a1_in.tif", "images", (4, 4, 4)),
-        ("data/b1_in.tif", "images", (4, 4, 4)),
-    ]
 
 
 def test_equal_names_are_numbered_whatever_their_case():

@@ -8,7 +8,7 @@ import tifffile
 from scipy import ndimage
 
 from emdiffuse.acquisition.image_pairs import acquire_pairs
-from emdiffuse.acquisition.pairs.layouts import find_pairs
+from emdiffuse.acquisition.pairs.layouts import find_fields
 from emdiffuse.config import Alignment, Config
 from emdiffuse.config.settings import parse
 from emdiffuse.enhance.one_file import Enhancement, enhance
@@ -71,7 +71,7 @@ def test_selection_takes_names_specimens_and_patterns(tmp_path):
             (tmp_path / name).with_name(f"{role}_0.tif").touch()
 
     def names(**selection):
-        return [pair.name for pair in find_pairs(tmp_path).select(selection, tmp_path).pairs]
+        return [pair.name for pair in find_fields(tmp_path).select(selection, tmp_path).pairs]
 
     assert names(without=["cell_1"]) == ["cell_10/low/0"]
     assert names(only=["*/low/*"], without=["cell_10/low/0"]) == ["cell_1/low/0"]

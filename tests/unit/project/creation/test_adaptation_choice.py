@@ -14,9 +14,9 @@ from scipy.ndimage import gaussian_filter
 import emdiffuse
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.importing import have_same_weights
+from emdiffuse.project.creation.adaptation import adapt
 
 
 @pytest.mark.parametrize("wins", [True, False])

@@ -18,16 +18,16 @@ from emdiffuse.acquisition.degradation import degrade_slice
 from emdiffuse.cli.app import app
 from emdiffuse.config import Model
 from emdiffuse.config.datasets import Degrade
+from emdiffuse.config.defaults import fine_tuning_defaults
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.decision.record import Verdict
-from emdiffuse.enhance.adapt import adapt
-from emdiffuse.enhance.adapt_settings import proposed_model
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.importing import have_same_weights
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.patches.cut import cut_patches
+from emdiffuse.project.creation.adaptation import adapt
 from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.training.choice import Improvement
 from emdiffuse.training.train import train
@@ -46,12 +46,11 @@ def _brief(monkeypatch):
     monkeypatch.setattr("emdiffuse.enhance.check.LEFT_OUT_WINDOW_COUNT", 3)
     monkeypatch.setattr("emdiffuse.training.result._ModelComparison.gain", lambda *_: Improvement(0, 0))
 
-    def hurried(*arguments):
-        model = proposed_model(*arguments)
-        training = model.training.but(**HURRIED)
-        return model.but(training=training)
+    def hurried(task):
+        recipe = fine_tuning_defaults(task)
+        return recipe | {"training": recipe["training"] | HURRIED}
 
-    monkeypatch.setattr("emdiffuse.enhance.adapt.proposed_model", hurried)
+    monkeypatch.setattr("emdiffuse.training.recipes.fine_tuning_defaults", hurried)
 
 
 def poor_model(folder, task):
@@ -199,11 +198,11 @@ def test_start_is_kept_if_the_model_loses_on_the_volume_to_restore(tissue, tmp_p
     start = poor_model(tmp_path / "start", "vemdiffuse-i")
     tested = []
 
-    def judge(volume, model, ours, theirs, needs_gain):
+    def judge(volume, model, ours, theirs):
         tested.append((volume.array.shape, ours.model.folder.name, theirs.model.folder))
         return Verdict(False, "it did worse")
 
-    monkeypatch.setattr("emdiffuse.enhance.adapt_choice.judge", judge)
+    monkeypatch.setattr("emdiffuse.project.creation.adaptation.judge", judge)
     adapt(tmp_path / "data", tmp_path / "mine", Enhancement(start), minutes=1)
     assert tested == [((5, 64, 64), "best", start)]
     assert have_same_weights(tmp_path / "mine", start, UNCERTAINTY_PREFIX)

@@ -17,7 +17,6 @@ import emdiffuse
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.config import Alignment, Model
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.check_files import check_files
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.settings import Enhancement
@@ -27,6 +26,7 @@ from emdiffuse.imaging.matching import rescale_image
 from emdiffuse.models.description import read_description, weights_hash
 from emdiffuse.models.importing import import_model
 from emdiffuse.patches.cut import cut_patches
+from emdiffuse.project.creation.adaptation import adapt
 from emdiffuse.readers import open_source
 from emdiffuse.registration.pairs.split import split_pairs
 from emdiffuse.runtime.errors import DataError

@@ -24,21 +24,17 @@ from typer.testing import CliRunner
 from emdiffuse.cli import app
 from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder, model_ref
-from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.cut import cut_patches
-from emdiffuse.patches.provenance import patches_provenance
+from emdiffuse.project.creation.adaptation import adapt
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.runtime.errors import EmdiffuseError, OutputError
-from emdiffuse.runtime.files.work_folders import write_manifest
 from emdiffuse.runtime.interruption import Interrupted
 from emdiffuse.stores.pairs import open_pairs
-from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.training import recipes
 from emdiffuse.training import train as training
-from emdiffuse.training.provenance import record_settings, training_provenance
 from emdiffuse.training.train import train
 
 
@@ -114,7 +110,7 @@ def test_interrupted_adaptation_resumes(thin, small_model, tmp_path, monkeypatch
     assert json.loads((tmp_path / "mine-earlier-1/metrics.json").read_text())["steps"] == 7
 
 
-PLACES = ["acquire", "cut_patches", "train_locally", "step 3", "mine-earlier-1", "mine", "removal"]
+PLACES = ["acquire_dataset", "cut_patches", "train_locally", "step 3", "mine-earlier-1", "mine", "removal"]
 
 
 @pytest.mark.slow
@@ -169,7 +165,7 @@ def test_file_that_is_added_during_the_training_stays(thin, small_model, tmp_pat
         shutil.copytree(small_model, job.experiment / "best")
         (out / "notes.txt").write_text("mine")
 
-    monkeypatch.setattr("emdiffuse.enhance.adapt.train_locally", train_while_the_user_writes)
+    monkeypatch.setattr("emdiffuse.project.creation.adaptation.train_locally", train_while_the_user_writes)
     with pytest.raises(OutputError, match=r"notes\.txt: .*move it"):
         adapt(thin, out, Enhancement(small_model, voxel_size=(60, 10, 10), device="cpu"))
     assert (out / "notes.txt").read_text() == "mine"
@@ -182,19 +178,10 @@ def recipe_of(monkeypatch, *arguments):
     def stop(stores, model, *more):
         raise StopIteration((stores, model))
 
-    monkeypatch.setattr("emdiffuse.enhance.adapt.cut_patches", stop)
+    monkeypatch.setattr("emdiffuse.project.creation.adaptation.cut_patches", stop)
     with pytest.raises(StopIteration) as stopped:
         adapt(*arguments)
     return stopped.value.value
-
-
-def test_work_without_recorded_settings_learns_from_interpolated_planes(thin, tmp_path, monkeypatch):
-    (tmp_path / ".mine.adapting/model").mkdir(parents=True)
-    write_manifest(tmp_path / ".mine.adapting")
-    settings = Enhancement(model_folder("vemdiffuse"), factor=Fraction(6))
-    for _ in range(2):  # the first call stores this recipe
-        _, model = recipe_of(monkeypatch, thin, tmp_path / "mine", settings)
-        assert not model.patches.restored_planes
 
 
 def test_interrupted_work_keeps_its_recipe_and_takes_the_new_time(thin, tmp_path, monkeypatch, caplog):
@@ -208,35 +195,6 @@ def test_interrupted_work_keeps_its_recipe_and_takes_the_new_time(thin, tmp_path
 
     _, other = recipe_of(monkeypatch, thin, out, replace(settings, thickness=1), 20)
     assert other.thickness == 1 and other.patches.limit > first.patches.limit, "other settings begin anew"
-
-
-@pytest.mark.slow
-def test_work_that_began_without_an_alignment_resumes_on_the_same_slices(thin, tmp_path, monkeypatch):
-    out = tmp_path / "mine"
-    settings = Enhancement(model_ref("vemdiffuse"), factor=Fraction(6))
-
-    def conversion(settings):
-        (store,), _ = recipe_of(monkeypatch, thin, out, settings)
-        return read_provenance(store).hash
-
-    unaligned = conversion(replace(settings, align=False))
-    state = tmp_path / ".mine.adapting/adapting.json"
-    state.write_text(state.read_text().replace("aligns_by_default", "unknown"))
-    assert conversion(settings) == conversion(settings) == unaligned
-
-
-def test_work_without_a_stored_recipe_resumes_with_that_of_its_provenance(thin, tmp_path, monkeypatch):
-    settings = Enhancement(model_folder("vemdiffuse"), factor=Fraction(6))
-    _, today = recipe_of(monkeypatch, thin, tmp_path / "mine", settings)
-    earlier = today.but(
-        patches=today.patches.but(restorer="vemdiffuse@8", limit=7),
-        training=today.training.but(optimizer="adamw", uncertainty_share=0.0, precision="auto"),
-    )
-    state = tmp_path / ".mine.adapting/adapting.json"
-    state.write_text(json.dumps({"settings": json.loads(state.read_text())["settings"]}))
-    (run := state.with_name("model") / "run").mkdir(parents=True)
-    record_settings(run, training_provenance(earlier, "mine", patches_provenance(earlier, [])))
-    assert recipe_of(monkeypatch, thin, tmp_path / "mine", settings)[1] == earlier
 
 
 @pytest.mark.slow
@@ -298,13 +256,17 @@ def test_volume_that_is_too_small_is_refused(specimen, small_model, tmp_path):
     assert not (tmp_path / "mine").exists()
 
 
-def test_pairs_must_be_alone_and_have_the_stated_roles(specimen, thin, tmp_path):
-    for role, noise in (("fast", 20), ("slow", 0)):
-        (tmp_path / "pairs" / role).mkdir(parents=True)
-        tifffile.imwrite(tmp_path / "pairs" / role / "a.tif", simulated.with_noise(specimen[0], noise))
+def test_pairs_must_be_of_one_kind_and_have_the_stated_roles(specimen, tmp_path):
+    for folder, step in (("pairs", 1), ("zoom", 2)):
+        for role, image in (
+            ("fast", simulated.with_noise(specimen[0, ::step, ::step], 20)),
+            ("slow", specimen[0]),
+        ):
+            (tmp_path / folder / role).mkdir(parents=True)
+            tifffile.imwrite(tmp_path / folder / role / "a.tif", image)
     pairs, out = str(tmp_path / "pairs"), tmp_path / "mine"
-    with pytest.raises(EmdiffuseError, match="together with other data"):
-        adapt([pairs, str(thin)], out, Enhancement(None))
+    with pytest.raises(EmdiffuseError, match="several kinds"):
+        adapt([pairs, str(tmp_path / "zoom")], out, Enhancement(None))
     with pytest.raises(EmdiffuseError, match=r"'low'.*'high'"):
         adapt(pairs, out, Enhancement(None), roles=("low", "high"))
     assert not out.exists()
@@ -356,7 +318,7 @@ def test_adapt_takes_as_many_pairs_as_the_time_can_use_and_no_test_pairs(specime
             adapt(tmp_path / "raw", tmp_path / out, Enhancement(model_folder("emdiffuse-n")), minutes)
         return stopped.value.value
 
-    monkeypatch.setattr("emdiffuse.enhance.adapt.register", stop)
+    monkeypatch.setattr("emdiffuse.project.creation.adaptation.register", stop)
     for purpose, clean in {"train": specimen[:50:5, :48, :48], "test": specimen[50::10, :48, :48]}.items():
         (tmp_path / "raw" / purpose).mkdir(parents=True)
         tifffile.imwrite(tmp_path / "raw" / purpose / "slow.tif", clean)
