@@ -141,6 +141,7 @@ def export_on_cluster(project: Path, format: Format, minutes: int, table: Table)
     """Let the project export its result in short jobs, and compare the file with the result."""
     configure(project, format)
     out = layout.exported_path(project / layout.RESULTS, "stack-linear", format)
+    own_file = layout.export_folder(project / layout.RESULTS, "stack", "linear") / out.name
     result = Array(project / RESULT / "restored/0")
     tasks = min(len(band_boxes(OutputImage(result))), MAX_TASKS)
     command = ["snakemake", str(layout.export_marker(layout.RESULTS, "stack", "linear"))]
@@ -154,7 +155,7 @@ def export_on_cluster(project: Path, format: Format, minutes: int, table: Table)
         while workflow.poll() is None:
             records = (
                 file
-                for steps in record_folders(out, WRITING_ACTIVITY)
+                for steps in record_folders(own_file, WRITING_ACTIVITY)
                 for file in steps.glob("*/[0-9]*.json")
             )
             with suppress(FileNotFoundError):
@@ -171,6 +172,7 @@ def export_on_cluster(project: Path, format: Format, minutes: int, table: Table)
     repeated = sum(len(times) > 1 for times in writes.values())
     table.row(format, count_starts(log), "yes" if is_paused else "no", elapsed.wall / 60, repeated, differing)
     out.unlink()
+    own_file.unlink()
 
 
 def count_starts(log: Path) -> int:

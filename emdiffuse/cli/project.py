@@ -289,6 +289,14 @@ def clean(
     folder: Annotated[Path, typer.Argument(help="The folder of a run.")] = Path(),
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Delete without asking.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be deleted.")] = False,
+    orders: Annotated[
+        bool,
+        typer.Option(
+            "--orders",
+            help="Delete only the datasets that have left the sheet or the configuration, but all of them, "
+            "even the last copies.",
+        ),
+    ] = False,
 ) -> None:
     """Free disk space: list the converted volumes, registered volumes and patches, and delete them.
 
@@ -306,7 +314,9 @@ def clean(
         if not dry_run:
             hold_lock(Path.cwd())
         cleaning = StoreCleaner(config, run)
-        stores = cleaning.stores()
+        if not dry_run:
+            cleaning.withdraw_exports()
+        stores = cleaning.closed_orders() if orders else cleaning.stores()
         echo(format_cleaning_plan(stores))
         unneeded = [store.path for store in stores if not store.kept]
         if dry_run or not unneeded:
@@ -314,7 +324,7 @@ def clean(
         if not (yes or _user_confirms("Delete them?")):
             print("Nothing was deleted. To delete these stores, add --yes.")
             return
-        cleaning.delete(unneeded)
+        (cleaning.close_orders if orders else cleaning.delete)(unneeded)
     print(f"Deleted {plural(len(unneeded), 'store')}.")
 
 

@@ -470,7 +470,7 @@ def export_result(
 ) -> None:
     """Write the result of a project in another format, in place of its earlier export.
 
-    With the settings of its dataset, a stack gets its measured slices, and separate images a file each.
+    With the settings of its dataset, it comes with what was measured, and separate images get a file each.
     """
     from emdiffuse.project.export_names import has_misleading_label
     from emdiffuse.project.exports import export_result as run
@@ -595,7 +595,7 @@ def report(
     failures: Annotated[str, typer.Option(callback=text_or_file, hidden=True)] = "[]",
     left_out: Annotated[str, typer.Option(callback=text_or_file, hidden=True)] = "{}",
 ) -> None:
-    """Write the report, and a page beside each exported result."""
+    """Write the report, and draw the page of each exported result."""
     from emdiffuse.decision.record import with_decisions
     from emdiffuse.evaluation.report.write import write_report
     from emdiffuse.project.completion import complete_config

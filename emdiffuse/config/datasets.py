@@ -15,8 +15,10 @@ from math import ceil, floor
 from typing import Annotated, Any, Literal
 
 from pydantic import Field, ValidationInfo, field_validator, model_validator
+from pydantic.json_schema import SkipJsonSchema
 
 from emdiffuse.config.instruments import Instrument
+from emdiffuse.config.layout import ExportFormat
 from emdiffuse.config.names import Name
 from emdiffuse.config.reading import PAIR_READING_KEYS, Reading
 from emdiffuse.config.settings import PathText, Section, added_field, optional_keys_config
@@ -44,7 +46,7 @@ Factor = Annotated[int, Field(ge=MINIMUM_FACTOR, le=MAXIMUM_FACTOR)]
 Thickness = Annotated[float, Field(ge=0, le=1)]
 """The depth over which a slice averages, as a fraction of the slice spacing."""
 RepairKind = Literal["slices", "stripes", "brightness"]
-DELIVERY_KEYS = ("group", "notes")
+DELIVERY_KEYS = ("group", "notes", "export", "part_of")
 """The keys of a dataset on which no voxel depends."""
 
 
@@ -222,7 +224,8 @@ class Alignment(Section):
 
     method: Literal["auto", "check", "shift", "rigid", "affine", "elastic", "warp", "if-needed"] = Field(
         "auto",
-        description="`check` only measures. `auto` warps pairs, aligns the volumes that are restored if they "
+        description="`check` leaves the slices in place, and warns if they are displaced. "
+        "`auto` warps pairs, aligns the volumes that are restored if they "
         "need it, and checks the others. `shift`, `rigid`, "
         "`affine` and `elastic` name the most flexible transform that a slice may get. For a volume, `warp` "
         "and `if-needed` equal `elastic`. In a block face, `if-needed` and `shift` do not search for "
@@ -233,7 +236,8 @@ class Alignment(Section):
         gt=0,
         description="The largest displacement, in pixels, at which the slices of an isotropic volume count "
         "as aligned. At an anisotropy factor R, `check` lets a slice jump by `tolerance` x sqrt(R), and "
-        "the tissue drift by `tolerance` x R per slice. More is a finding, and a stack is refused if "
+        "the tissue drift by `tolerance` x R per slice. More is a finding, and `auto` refuses "
+        "a stack that it only checks if "
         "most of its slices exceed twice these limits.",
     )
     weights: PathText = Field(
@@ -401,6 +405,10 @@ class Dataset(Reading):
     notes: dict[str, str] = added_field(
         {}, description="Texts for the pages, such as `{genotype: wild type}`; in a sheet, your own columns."
     )
+    export: ExportFormat | None = added_field(
+        None, description="The format of its results, if it is not that of the top-level key `export`."
+    )
+    part_of: SkipJsonSchema[Name | None] = added_field(None)  # its folder's entry; see `unlike_images`
 
     @field_validator("pairs", mode="before")
     @classmethod

@@ -86,6 +86,27 @@ class Entries(Section):
         )
         return bool(self.models) and all(name in self.models for name in model_names)
 
+    def export_format(self, dataset: str) -> layout.ExportFormat | None:
+        """Return the format in which the results of a dataset are handed over, if they are."""
+        return self.datasets[dataset].export or self.export
+
+    @property
+    def exported_restorations(self) -> list[Restoration]:
+        """The restorations whose results are handed over."""
+        known = (item for item in self.restorations if item.dataset in self.datasets)
+        return [item for item in known if self.export_format(item.dataset)]
+
+    @property
+    def published_notes(self) -> list[str]:
+        """The headings of the notes that the pages show."""
+        notes = (self.datasets[item.dataset].notes for item in self.exported_restorations)
+        return sorted({heading for texts in notes for heading in texts})
+
+    @property
+    def export_formats(self) -> set[layout.ExportFormat]:
+        """The formats in which any results are handed over."""
+        return set(filter(None, map(self.export_format, self.datasets)))
+
     def is_decided(self, item: Restoration) -> bool:
         """Return whether the steps of a restoration are decided from its data, which needs a raw input."""
         return self.datasets[item.dataset].source is not None and item.real_slices is None

@@ -18,7 +18,7 @@ MIN_TELLING_LENGTH = 3
 
 def check_groups(config: Entries) -> None:
     """Refuse the names that would spoil the exports."""
-    if not config.export:
+    if not config.export_formats:
         return
     groups: dict[str, str] = {}
     for name, dataset in config.datasets.items():
@@ -31,15 +31,14 @@ def check_groups(config: Entries) -> None:
                 "disks ignore; spell them alike, or rename one"
             )
     measured = {layout.measured_name(name).casefold() for name in config.datasets}
-    for item in config.restorations:
-        if item.dataset not in config.datasets:  # another check reports this
-            continue
+    measured |= {(layout.UNCERTAINTY_PREFIX + item.file_name).casefold() for item in config.restorations}
+    for item in config.exported_restorations:
         group = config.datasets[item.dataset].group
         taken = {layout.INDEX_NAME} if group else groups.keys()
         if item.file_name.casefold() in {*taken, *measured}:
             raise ValueError(
                 f"datasets.{item.dataset}: its export '{item.file_name}' would have the name of a group, an "
-                "index or measured slices; rename the dataset"
+                "index, measured slices or an uncertainty; rename the dataset"
             )
     _require_neutral_names(config)
 

@@ -24,6 +24,12 @@ EXPORT_EXTENSIONS: dict[ExportFormat, str] = {
     "precomputed": ".precomputed",
 }
 """The file extension of each export format."""
+PRETRAINED_LABEL = "pretrained"
+"""Stands in the name of an export for a trained model that has given way."""
+RESTORED_PREFIX = "restored-"
+"""How the name of one of several exported images begins, so that it differs from that of its raw file."""
+MEASURED_PREFIX = "measured-"
+UNCERTAINTY_PREFIX = "uncertainty-"
 INDEX_NAME = "index"
 """The name of the page that lists the results of a group, without its extension."""
 
@@ -105,7 +111,7 @@ def exported_path(results: Path, name: str, format: ExportFormat, group: str | N
 
 def measured_name(dataset: str) -> str:
     """Return the name of the exported measured slices, which no pattern such as ``DATASET*`` matches."""
-    return f"measured-{dataset}"
+    return MEASURED_PREFIX + dataset
 
 
 def index_page(results: Path, group: str) -> Path:
@@ -116,6 +122,21 @@ def index_page(results: Path, group: str) -> Path:
 def export_marker(results: Path, dataset: str, model: str) -> Path:
     """Return the marker file that records which result of a restoration was exported."""
     return plan(results, dataset, model).with_name("exported.done")
+
+
+def export_folder(results: Path, dataset: str, model: str) -> Path:
+    """Return the folder in which the export of a restoration is finished, before it is handed over."""
+    return export_marker(results, dataset, model).with_suffix("")
+
+
+def page_card(results: Path, dataset: str, model: str) -> Path:
+    """Return the file with the pictures and the words that the page of an exported result shows."""
+    return plan(results, dataset, model).with_name("page.json")
+
+
+def delivery_record(results: Path) -> Path:
+    """Return the file that lists what was put into each folder that is handed over."""
+    return results / ".delivered.json"
 
 
 def calibration(results: Path, dataset: str, model: str) -> Path:

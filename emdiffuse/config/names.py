@@ -36,7 +36,8 @@ def _validate_name(name: object) -> object:
     name = unicodedata.normalize("NFC", name)
     if len(name.encode(errors="replace")) > MAX_NAME_BYTES:
         raise ValueError(
-            f"a name may have at most {MAX_NAME_BYTES} letters, as file names contain it; shorten it"
+            f"a name may have at most {MAX_NAME_BYTES} letters, as file names contain it, and those "
+            "outside English count twice or more; shorten it"
         )
     unanchored_pattern = VALID_NAME_PATTERN[1:-1]  # without ^ and $
     if not (re.fullmatch(unanchored_pattern, name) and name.isprintable()):

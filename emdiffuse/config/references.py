@@ -49,9 +49,9 @@ def require_distinct_names(config: Entries) -> None:
             f"restorations: '{first.title}' and '{restoration.title}' would share their log files; rename "
             "one of them"
         )
-    export_name_counts = Counter(restoration.file_name.casefold() for restoration in config.restorations)
+    export_name_counts = Counter(item.file_name.casefold() for item in config.exported_restorations)
     for name, count in export_name_counts.items():
-        if config.export and count > 1:
+        if count > 1:
             raise ValueError(f"export: two results would be called '{name}'; rename the dataset of that name")
 
 

@@ -10,7 +10,7 @@ Conventions
 * Cells stay text until the configuration validates them, so ``040`` is 40 as a number, but 040 as a name.
 * Paths are relative to the run's folder, like those of the configuration.
 * An error about a dataset of the sheet names the sheet and the line, instead of the configuration.
-* A restoration with the dataset ``"*"`` is repeated for every row.
+* A restoration with the dataset ``"*"`` is repeated for every row, whose `model` and `strength` prevail.
 """
 
 import os
@@ -26,7 +26,7 @@ from emdiffuse.config import layout
 from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.paths import existing_path
 from emdiffuse.config.settings import path_keys
-from emdiffuse.config.sheet_columns import VOXEL_SIZE_COLUMNS, column_advice, is_key
+from emdiffuse.config.sheet_columns import RESTORATION_COLUMNS, VOXEL_SIZE_COLUMNS, column_advice, is_key
 from emdiffuse.config.tables import (
     CELL_SEPARATORS,
     DECIMAL_COMMA,
@@ -60,15 +60,18 @@ def expand_sheet(values: Any, folders: Sequence[Path] = ()) -> Any:
         name = duplicates[0]
         line = _lines_by_name(path, folders)[name]
         raise ConfigError(f"{path}: line {line}: '{name}' is also a dataset of the configuration; rename one")
-    truths = {name: row.pop("truth") for name, row in rows.items() if "truth" in row}
-    restorations = _repeat_for_rows(values.get("restorations") or [], rows, truths)
+    orders = {
+        name: {key: row.pop(key) for key in RESTORATION_COLUMNS if key in row} for name, row in rows.items()
+    }
+    restorations = _repeat_for_rows(values.get("restorations") or [], orders, str(path))
     restored_datasets = {
         restoration.get("dataset") for restoration in restorations if isinstance(restoration, dict)
     }
-    # The workflow adds the missing restorations later. A row with a truth needs its restoration now, since
-    # only a restoration can hold that key.
+    # The workflow adds the missing restorations later, but only a restoration can hold these keys.
     restorations += [
-        {"dataset": name, "truth": truths[name]} for name in truths if name not in restored_datasets
+        _with_columns({"dataset": name}, order)
+        for name, order in orders.items()
+        if order and name not in restored_datasets
     ]
     return {**values, "datasets": {**datasets, **rows}, "restorations": restorations}
 
@@ -100,7 +103,10 @@ def at_their_lines(sentences: list[str], values: Any, where: str, folders: Seque
     restorations = values.get("restorations")
     for index, item in enumerate(restorations if isinstance(restorations, list) else ()):
         if isinstance(item, dict) and (line := lines.get(str(item.get("dataset")))):
-            lines_by_key |= {f"restorations.{index}.{key}": line for key in ("dataset", "truth")}
+            lines_by_key |= {
+                f"restorations.{index}.{key}": line
+                for key in ("dataset", "truth", "model", "sampler.strength")
+            }
 
     def locate(sentence: str) -> str:
         problem = sentence.removeprefix(f"{where}: ")
@@ -142,20 +148,37 @@ def _restored_names(folders: Sequence[Path]) -> set[str]:
 
 
 def _repeat_for_rows(
-    restorations: Iterable[Any], names: Collection[str], truths: Mapping[str, str]
+    restorations: Iterable[Any], orders: Mapping[str, Mapping[str, Any]], sheet: str
 ) -> list[Any]:
-    """Replace each restoration of the dataset ``"*"`` by one for every row of the sheet."""
+    """Replace each restoration of the dataset ``"*"`` by one for every row, with the `orders` of that row."""
     expanded = []
     for restoration in restorations:
-        if not isinstance(restoration, dict) or restoration.get("dataset") != EVERY_ROW:
+        name = str(restoration.get("dataset")) if isinstance(restoration, dict) else ""
+        if name == EVERY_ROW:
+            for name, order in orders.items():
+                scoring = {"is_scored_row": True} if "truth" in order else {}
+                expanded.append(_with_columns({**restoration, "dataset": name, **scoring}, order))
+        elif order := {key: cell for key, cell in orders.get(name, {}).items() if key != "truth"}:
+            sampler = restoration.get("sampler")
+            stated = order.keys() & {*restoration, *(sampler if isinstance(sampler, dict) else ())}
+            if stated:
+                raise ConfigError(
+                    f"{sheet}: the `{min(stated)}` of '{name}' is also set under `restorations`; "
+                    "keep one of the two"
+                )
+            expanded.append(_with_columns(restoration, order))
+        else:
             expanded.append(restoration)
-            continue
-        for name in names:
-            row_restoration = {**restoration, "dataset": name}
-            if name in truths:
-                row_restoration |= {"truth": truths[name], "is_scored_row": True}
-            expanded.append(row_restoration)
     return expanded
+
+
+def _with_columns(restoration: dict[str, Any], order: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a restoration with the keys that a row states."""
+    restoration = restoration | {key: cell for key, cell in order.items() if key != "strength"}
+    sampler = restoration.get("sampler") or {}
+    if "strength" in order and isinstance(sampler, dict):
+        restoration["sampler"] = sampler | {"strength": order["strength"]}
+    return restoration
 
 
 def read_sheet(path: Path, names: Collection[str] = ()) -> dict[str, dict[str, Any]]:
@@ -269,7 +292,7 @@ def _parse_row(row: dict[str, str], where: str, has_decimal_commas: bool) -> dic
 
 def _parse_cell(column: str, cell: str, where: str) -> Any:
     """Convert the text of a cell to the value of its key."""
-    if column == "group" or column.startswith("notes."):
+    if column in ("group", "model") or column.startswith("notes."):
         return cell
     # `repair` may list several words, with or without brackets.
     if column == "repair" and (parts := re.findall(r"[^][\s,;]+", cell)):
@@ -279,7 +302,7 @@ def _parse_cell(column: str, cell: str, where: str) -> Any:
         return parse_yaml(cell, where)
     if column == "alignment":
         return {"method": cell}
-    if column == "slice_thickness":
+    if column in ("slice_thickness", "strength"):
         return with_decimal_point(cell)
     if column in ("series", "channel") and cell.isdecimal():  # these keys take a number or a name
         return int(cell)
@@ -293,6 +316,13 @@ def _parse_voxel_size(row: dict[str, str], where: str, has_decimal_commas: bool)
         if axis in row:
             size[axis] = _normalise_side(row[axis], f"{where}, column {axis}", has_decimal_commas)
     unit = row.get("unit", "").lower().rstrip(".")
+    if (
+        unit
+        and not size
+        and "voxel_size" not in row
+        and unit not in {*UNIT_BY_SPELLING, *UNIT_BY_SPELLING.values()}
+    ):
+        raise ConfigError(f"{where}, column unit: '{row['unit']}' is no unit of length; rename this column")
     if size and "voxel_size" in row:
         raise ConfigError(
             f"{where}: it has both `voxel_size` and the columns z, y and x; keep one of the two"

@@ -10,9 +10,27 @@ from emdiffuse.config.text import SchemaNode
 from emdiffuse.config.unknown_keys import MIN_SIMILARITY, unknown_key_advice
 
 VOXEL_SIZE_COLUMNS = ("z", "y", "x", "unit", "override")
-KEY_COLUMNS = ("name", *(key for key in Dataset.model_fields if key != "notes"), *VOXEL_SIZE_COLUMNS, "truth")
-"""The column `alignment` holds the alignment method. `truth` goes to the dataset's restoration."""
-MISPLACED_KEYS = {*Restoration.model_fields, *Sampler.model_fields, *Alignment.model_fields, "export"}
+RESTORATION_COLUMNS = ("truth", "model", "strength")
+"""The columns that go to the restorations of their row."""
+DATASET_COLUMNS = tuple(key for key in Dataset.model_fields if key not in ("notes", "part_of"))
+KEY_COLUMNS = ("name", *DATASET_COLUMNS, *VOXEL_SIZE_COLUMNS, *RESTORATION_COLUMNS)
+"""The column `alignment` holds the alignment method."""
+OPTION_ADVICE = {
+    "align": "call it `alignment`, and write `check` to leave the slices in place, or else `elastic`",
+    "no_align": "call it `alignment`, and write `check` to leave the slices in place",
+    "factor": "state the spacing in `voxel_size`, or in the columns `z`, `y` and `x`",
+    "format": "call it `export`",
+    "auto_correct": "call it `odd_slices`",
+    "sampler": "call it `strength`, or set `sampler` under `restorations`",
+    "raw": "call it `source`",
+    **dict.fromkeys(("device", "precision", "tile", "out", "overwrite"), "a sheet cannot set this option"),
+}
+"""What to write instead of an option of `enhance`."""
+MISPLACED_KEYS = {
+    *Restoration.model_fields,
+    *Sampler.model_fields,
+    *Alignment.model_fields,
+}
 """Keys that a user may expect to work in a sheet."""
 
 
@@ -24,6 +42,8 @@ def is_key(column: str) -> bool:
 def column_advice(column: str) -> str | None:
     """Return how to correct a column that sets no key, but seems meant to; None for one of the user's own."""
     word = re.split(r"_*[.(\[]", column)[0]  # without an inner key, or a unit in brackets
+    if word in OPTION_ADVICE:
+        return OPTION_ADVICE[word]
     if word in MISPLACED_KEYS and word not in KEY_COLUMNS:
         return unknown_key_advice([word], "VALUE", (), SchemaNode.of(Entries), {})
     return next((f"did you mean '{key}'?" for key in KEY_COLUMNS if _resembles(word, key)), None)

@@ -267,6 +267,24 @@ def source_files(source: PathLike) -> list[Path]:
     return [path / marker for marker in markers if (path / marker).is_file()]
 
 
+def names_file(source: str, file: Path) -> bool:
+    """Return whether a source stands for a file, or for a folder that holds it. Neither need exist.
+
+    A relative source may also have been found beside the configuration, if the file is gone.
+    """
+    location = Path(os.path.normpath(parse_source(source).path))
+    paths = [Path(os.path.normpath(path)) for path in (file, *file.parents[:-1])]
+    if location.resolve() in (path.resolve() for path in paths):
+        return True
+    tail = Path(*(part for part in location.parts if part != ".."))
+    pattern = re.sub(r"\{\w+\}", "*", str(tail)) if is_pattern(str(tail)) else glob.escape(str(tail))
+    if not file.exists():
+        return bool(tail.parts) and any(
+            path.full_match(Path("**", pattern)) or path.full_match(pattern) for path in paths
+        )
+    return is_pattern(str(tail)) and file.match(pattern)
+
+
 def require_source(source: str, name: ParsedSource) -> None:
     """Refuse a source that does not exist on disk."""
     if not name.exists:

@@ -18,6 +18,8 @@ from emdiffuse.runtime.wording import format_distance
 
 INSTRUMENT_CHOICES = f"{Instrument.fib_sem}, {Instrument.sbf_sem} or {Instrument.serial_sections}"
 
+DISPLACED = "the slices are not aligned, so membranes will zigzag in side views"
+
 
 def log_steps(data: OpenedInput, other_output: Path | None = None) -> None:
     """List the steps, and warn of options without effect and of a doubtful geometry.
@@ -37,6 +39,8 @@ def log_hint(data: OpenedInput, other_output: Path | None = None, displaced: boo
 
     If the slices are `displaced` against each other, the message is a warning.
     """
+    if displaced and data.settings.instrument:
+        logger.warning("%s: %s", data.raw.name, DISPLACED)
     problems = _shortcomings(data, displaced)
     if not problems:
         return
@@ -71,7 +75,7 @@ def _shortcomings(data: OpenedInput, displaced: bool) -> str:
         if not data.settings.thickness:
             problems.append("thin slices are assumed, as in FIB-SEM")
         if displaced:
-            problems.append("the slices are not aligned, so membranes will zigzag in side views")
+            problems.append(DISPLACED)
     elif has_gaps(survey.factor) and survey.factor <= MAX_FILLED_FACTOR:
         spacing = format_distance(survey.factor, survey.pixel_size)
         problems.append(f"the slices are {spacing} apart, but the gaps between them will not be filled")

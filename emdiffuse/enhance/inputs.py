@@ -252,9 +252,9 @@ class OpenedInput:
     def is_displaced(self) -> bool:
         """Return whether gaps would be filled between misaligned slices; finding out takes seconds.
 
-        That can happen only if the user has switched the alignment off, and has named no instrument.
+        That can happen only if the user has switched the alignment off.
         """
-        if not self.decision.fills_gaps or self.decision.alignment or self.settings.instrument:
+        if not self.decision.fills_gaps or self.decision.alignment:
             return False
         if not self.raw.files:  # remote or lazily computed pixels are too expensive to check
             return False

@@ -292,7 +292,7 @@ def _tile_intervals(side: int) -> list[slice]:
 def _score_baselines(data: EvaluationData, lpips: Path | None) -> BaselineResults:
     """Tune the smoothing, and measure it and all other baselines against the truth."""
     for sentence in absent_baselines(data.task):
-        logger.warning(sentence)
+        logger.info(sentence)
     array = data.input.array
     scale = data.scale
     smoothing = tune_smoothing(data)

@@ -18,7 +18,8 @@ from typing import ClassVar
 
 from pydantic import Field
 
-from emdiffuse.config import Alignment, Config, Dataset, Model, Restoration
+from emdiffuse.acquisition.unlike_images import split_unlike_images
+from emdiffuse.config import Alignment, Config, Dataset, Model, Restoration, layout
 from emdiffuse.config.defaults import with_defaults, with_training_defaults
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.settings import parse
@@ -87,7 +88,7 @@ def complete_config(config: Config, where: str = "config", folder: Path = Path()
     """Return the configuration of a run's `folder` with all its entries; errors begin with `where`."""
     if isinstance(config, Project):
         return config
-    config = without_untrainable_models(config, folder)
+    config = split_unlike_images(without_untrainable_models(config, folder), folder / layout.RESULTS)
     project = _complete_entries(config, where, folder)
     images = _unmarked_images(config, project, folder)
     if images:

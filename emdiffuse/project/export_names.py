@@ -13,8 +13,6 @@ from emdiffuse.config import Config, layout
 from emdiffuse.decision.record import read_decision
 from emdiffuse.runtime.errors import StoreError
 
-PRETRAINED = "pretrained"
-
 
 def pretrained_labels(config: Config) -> dict[str, str]:
     """Return a substitute for each label that mentions a trained model; no two labels get the same."""
@@ -45,5 +43,5 @@ def has_misleading_label(restored: Path) -> bool:
 def _without(models: Iterable[str], label: str) -> str:
     """Replace the names of some models in a label, where no letter or digit adjoins them."""
     for name in sorted(models, key=len, reverse=True):
-        label = re.sub(rf"(?<![^\W_]){re.escape(name)}(?![^\W_])", PRETRAINED, label)
+        label = re.sub(rf"(?<![^\W_]){re.escape(name)}(?![^\W_])", layout.PRETRAINED_LABEL, label)
     return label

@@ -28,7 +28,8 @@ from emdiffuse.registration.stacks.alignment_check import CachedVolume
 from emdiffuse.restoration.planning.grids import restoration_step
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.progress import silence_logging
+from emdiffuse.runtime.progress import logger, silence_logging
+from emdiffuse.runtime.status import REPEAT_IN_WORKFLOW_LOG
 from emdiffuse.stores.placement import GridStep, Placement
 from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.transforms import unpack_transforms
@@ -74,10 +75,20 @@ class MeasuredSlices:
             if aligned.shape == shape:
                 image = self._overlay(aligned, placement)
                 return self._repeat_slices(image) if self._is_uneven else image
+        logger.warning(
+            "%s: the measured slices are not exported, because neither the raw data nor an uncorrected copy "
+            "are at hand; bring the raw data back, and start the workflow with `--forcerun export_result`",
+            self.name,
+            extra=REPEAT_IN_WORKFLOW_LOG,
+        )
         return None
 
     def _sources(self) -> Iterator[tuple[Source, Placement]]:
         """Yield what holds the measured values, the best first. A store lacks the slices that it left out."""
+        if self.dataset.holds_pairs:  # only the store of their inputs has them in the order of the result
+            inputs = open_volume(layout.registered_store(self.results, f"{self.name}/input"))
+            yield CachedVolume(inputs), self.result.placement
+            return
         stores = list(self._untouched_stores())
         yield from ((CachedVolume(store), store.placement) for store in stores if not store.facts.missing)
         raw = RawInput(self.dataset, self.name, layout.acquired_store(self.results, self.name))

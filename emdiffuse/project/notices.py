@@ -1,15 +1,17 @@
-"""Warnings at the start of a run, about datasets that have no effect."""
+"""Warnings at the start of a run, about datasets that have no effect, and notes that are about to be sent."""
 
 from collections.abc import Iterator
+from pathlib import Path
 
 from emdiffuse.project.completion import Project
-from emdiffuse.runtime.wording import abbreviated_list
+from emdiffuse.runtime.wording import abbreviated_list, join_with_and
+from emdiffuse.writers.sent_folders import published_columns
 
 MAX_LISTED_NAMES = 5
 """Largest number of names in one notice."""
 
 
-def startup_notices(project: Project) -> Iterator[str]:
+def startup_notices(project: Project, results: Path) -> Iterator[str]:
     """Yield the warnings with which a run of a project starts."""
     used = project.supporting_datasets() | {item.dataset for item in project.restorations}
     if unused := [name for name in project.datasets if name not in used]:
@@ -17,4 +19,10 @@ def startup_notices(project: Project) -> Iterator[str]:
         yield (
             f"Left out, as no restoration or model uses these datasets: {names}. Add them to the `datasets` "
             "of a model, or to `restorations`."
+        )
+    published = published_columns(results)
+    if columns := [f"'{column}'" for column in project.published_notes if column not in published]:
+        yield (
+            f"The pages that are handed over will show {join_with_and(columns)}. To keep a column to "
+            "yourself, put # before its heading."
         )

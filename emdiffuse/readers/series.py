@@ -183,7 +183,7 @@ def open_series(
             raise DataError(
                 f"{file}: there are {image.shape[0]} pages, but this stack has one slice per file; move it"
             )
-        _require_same_format(image, first, canvas=location.canvas)
+        require_same_format(image, first, canvas=location.canvas)
         shapes[file] = image.shape[1:]
         nominal_sizes.add(_nominal_size(image))
     first.close()
@@ -244,7 +244,7 @@ def _open_parts(
                 f"{source}: '{files[0].name}' and '{file.name}' are volumes whose pages differ in size or "
                 "spacing, so they are not one stack; give each on its own"
             )
-        _require_same_format(part, first, canvas=False)
+        require_same_format(part, first, canvas=False)
         depths[file] = archived.get(file) or part.shape[0]
         if file not in archived:
             positions[file] = part.translation
@@ -299,7 +299,7 @@ def _first_position(tiff: Path, size: Size) -> tuple[float, float, float]:
     return z, y, x
 
 
-def _require_same_format(candidate: Source, first: Source, canvas: bool) -> None:
+def require_same_format(candidate: Source, first: Source, canvas: bool) -> None:
     """Refuse a slice with another shape, type or pixel size than the first; see also `canvas`."""
     shape = candidate.shape[1:]
     first_shape = first.shape[1:]

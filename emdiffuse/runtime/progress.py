@@ -30,7 +30,7 @@ from emdiffuse.runtime.status import (
     messages_file,
     status_file,
 )
-from emdiffuse.runtime.wording import plural
+from emdiffuse.runtime.wording import plural, wrap_line
 from emdiffuse.version import __version__
 
 BAR_DELAY_SECONDS = 1.0
@@ -130,6 +130,13 @@ class _ProgressBar:
         self._tqdm.close()
 
 
+class _WrappingFormatter(_Formatter):
+    """Keeps the messages of a workflow's jobs as narrow as those of the workflow."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return wrap_line(super().format(record))
+
+
 def setup_logging(log: Path | None = None) -> None:
     """Send log records to standard error and, if given, to a file."""
     logger.handlers.clear()
@@ -138,13 +145,14 @@ def setup_logging(log: Path | None = None) -> None:
     console = _ConsoleHandler(sys.stderr)
     handlers: list[logging.Handler] = [console]
     if log is not None:
-        if os.environ.get(BRIEF_VARIABLE):
-            console.addFilter(is_important)
         log.parent.mkdir(parents=True, exist_ok=True)
         handlers.append(_LogFileHandler(log))
     for handler in handlers:
         handler.setFormatter(_Formatter())
         logger.addHandler(handler)
+    if log is not None and os.environ.get(BRIEF_VARIABLE):
+        console.addFilter(is_important)
+        console.setFormatter(_WrappingFormatter())
     if log is not None:
         node = os.environ.get("SLURMD_NODENAME") or socket.gethostname()
         logger.info("emdiffuse %s on node %s, process %d", __version__, node, os.getpid())
@@ -192,7 +200,8 @@ def report_error(error: BaseException) -> None:
         else:
             handler.filter(record)  # rewords the message; see `mentions.rewrite_messages`
     _, *others = error_sentences(error)
-    print(format_errors([record.getMessage(), *others]), file=sys.stderr)
+    text = format_errors([record.getMessage(), *others])
+    print(wrap_line(text) if os.environ.get(BRIEF_VARIABLE) else text, file=sys.stderr)
 
 
 def format_duration(seconds: float) -> str:

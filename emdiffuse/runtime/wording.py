@@ -1,8 +1,11 @@
 """Phrases that several messages use, and the natural sort order of names."""
 
 import re
+import shutil
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
+
+LINE_WIDTH = 120
 
 
 def plural(count: int, noun: str) -> str:
@@ -55,3 +58,23 @@ def format_two_digits(value: float) -> str:
 def natural_key(name: str) -> list[tuple[int, str]]:
     """Return a natural sort key: image 2 before image 10."""
     return [(int(part), "") if part.isdecimal() else (0, part) for part in re.split(r"(\d+)", name)]
+
+
+def terminal_width() -> int:
+    """Return the columns that a line of a workflow may take: 120, unless the terminal is wider."""
+    return max(shutil.get_terminal_size().columns, LINE_WIDTH)
+
+
+def wrap_line(text: str) -> str:
+    """Break long lines between words, but not within a command in backticks or a name in quotes."""
+    width = terminal_width()
+    lines = []
+    for line in text.split("\n"):
+        words = re.findall(r" *(?:`[^`]*`|(?<!\w)'[^']*'(?!\w)|[^ ])+", line) if len(line) > width else [line]
+        lines.append(words[0] if words else "")
+        for word in words[1:]:
+            if len(lines[-1] + word) <= width:
+                lines[-1] += word
+            else:
+                lines.append(f"    {word.lstrip()}")
+    return "\n".join(lines)

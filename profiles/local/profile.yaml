@@ -12,7 +12,7 @@ scheduler: greedy
 rerun-incomplete: true
 # The workflow has its own lock, which does not outlive a killed run.
 nolock: true
-# With this line, the terminal shows stages instead of jobs. A dry run, --printshellcmds and .snakemake/log show all.
+# With this line, the terminal shows stages instead of jobs. --printshellcmds and .snakemake/log show all.
 quiet: host
 printshellcmds: false
 show-failed-logs: true

@@ -23,3 +23,11 @@ def cluster() -> Iterator[Path]:
     with pytest.MonkeyPatch.context() as patch:
         patch.delenv("SLURM_CONF")
         yield CLUSTER
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _wide_terminal():
+    """Keep the workflow from wrapping the messages that the tests look for."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("COLUMNS", "2000")
+        yield

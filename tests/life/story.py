@@ -139,7 +139,8 @@ class Life:
         if len(outputs) > 2:
             self.machine.call(self._single_command(), self.project)
         for output, voxels in before.items():
-            is_kept = any(np.array_equal(read(other), voxels) for other in output.parent.iterdir())
+            others = [*output.parent.glob("*"), *self.project.glob("results/withdrawn/*")]
+            is_kept = any(np.array_equal(read(other), voxels) for other in others)
             require(is_kept or not voxels.size, f"spared: {output.name} was replaced by other tissue")
         stack.save(self.project, stack.present)
         stack.converted.clear()

@@ -18,6 +18,7 @@ CHOSEN = [
     "tiff name:result:mask append run recount:3 recount:99 run",
     "tiff:report intrude:figure intrude:table intrude:export append run",
     "tiff single:export:hdf5 label:single insist intrude:single repeat habits:1 habits:2",
+    "orders announce:control:rossi crop:control kill_at_receipt:acquire crop:control compare",
 ]
 
 

@@ -2,6 +2,7 @@
 
     python tests/life/walk.py --seeds 100-299       # one line for each seed
     python tests/life/walk.py --seeds 107 --shrink  # drop every step that its violation does not need
+    python tests/life/walk.py --seeds 1-30 --orders # groups and orders, with the law of `facility.py`
     python tests/life/walk.py --steps "tiff:aligned archive:2 append run" --verbose
 
 A walk begins with the format of the export and the features of a finished project. Each further step is a
@@ -20,12 +21,15 @@ import psutil
 sys.path[:0] = [str(Path(__file__).parents[1]), str(Path(__file__).parents[1] / "support")]
 
 from forking import forked_commands
+from life import facility
 from life.machine import Machine, Violation
 from life.namesakes import WRITERS
 from life.stacks import KEYS
 from life.story import COMMANDS, FILES, SUFFIXES, Life
 
 SHORTCUTS = Path(__file__).with_name("shortcuts.py")
+ORDERS = "orders"
+"""The first step of a walk through `facility.py`."""
 FEATURES = {"two": 0.2, "workers": 0.2, "aligned": 0.25, "trained": 0.08, "report": 0.05}
 """The share of the projects that have each."""
 FORCED_RULES = ("acquire", "register", "decide", "plan", "restore", "stitch", "pyramid", "export_result")
@@ -89,13 +93,30 @@ def draw(seed, rounds=2):
     return steps
 
 
+def draw_orders(seed):
+    """Return the steps of a seed in the life of a facility, which ends with a comparison."""
+    dice = random.Random(seed)
+    weights = [weight for weight, _ in facility.EVENTS.values()]
+    steps = [ORDERS]
+    for name in dice.choices([*facility.EVENTS], weights, k=dice.randint(5, 7)):
+        if name.startswith("kill"):  # it needs work to interrupt
+            steps.append(dice.choice(["crop:control", "order:control:rossi", "order:mutant:abel"]))
+        steps.append(f"{name}:{dice.choice(facility.EVENTS[name][1])}")
+    return [*steps, "compare"]
+
+
 def walk(machine, steps):
     """Return the steps up to the first violation, and its message, which is empty if there is none."""
     with tempfile.TemporaryDirectory(dir=machine.folder) as home:
         export, *features = steps[0].split(":")
         taken = steps[:1]
         try:
-            life = Life(machine, Path(home), export, features)
+            is_facility = export == ORDERS
+            life = (
+                facility.Facility(machine, Path(home))
+                if is_facility
+                else Life(machine, Path(home), export, features)
+            )
             for step in steps[1:]:
                 taken.append(step)
                 name, *arguments = step.split(":")
@@ -124,6 +145,7 @@ def cpu_seconds():
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--seeds", nargs="+", default=[], help="seeds, or ranges of them")
+    parser.add_argument("--orders", action="store_true", help="walk through the life of a facility instead")
     parser.add_argument("--rounds", type=int, default=2, help="whole runs in each walk")
     parser.add_argument("--steps", nargs="+", default=[], help="walks to take before the random ones")
     parser.add_argument("--shrink", action="store_true", help="shorten each walk that violates a law")
@@ -133,7 +155,10 @@ def main():
     ranges = [list(map(int, text.split("-"))) for text in options.seeds]
     seeds = [seed for ends in ranges for seed in range(ends[0], ends[-1] + 1)]
     walks = [("given", steps.split()) for steps in options.steps]
-    walks += [(f"seed {seed}", draw(seed, options.rounds)) for seed in seeds]
+    walks += [
+        (f"seed {seed}", draw_orders(seed) if options.orders else draw(seed, options.rounds))
+        for seed in seeds
+    ]
     if not walks:
         parser.error("give --seeds or --steps")
 

@@ -70,7 +70,7 @@ def test_workflow_from_the_wheel_runs_without_setup(emdiffuse, specimen, tmp_pat
     options = ["--raw", "thick.tif", "--voxel-size", "60,10,10", "--yes"]
     done = emdiffuse("init", "run", *options, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
-    done = emdiffuse("--profile", "profiles/local", "-n", cwd=tmp_path / "run", module="snakemake")
+    done = emdiffuse("--profile", "profiles/local", "-np", cwd=tmp_path / "run", module="snakemake")
     assert done.returncode == 0, done.stdout + done.stderr
     rules = set(re.findall(r"rule (\w+):", done.stdout + done.stderr))
     assert {"acquire", "import_weights", "restore", "report"} <= rules
@@ -90,7 +90,7 @@ def test_snakedeploy_deploys_the_workflow(tmp_path, commands, samples):
     assert text.count('"workflow/Snakefile"') == 1
     deployed.write_text(text.replace('"workflow/Snakefile"', f'"{ROOT / "workflow/Snakefile"}"'))
     (tmp_path / "run/samples").symlink_to(samples)  # the data of the configuration that comes along
-    command = ["snakemake", "--profile", "profiles/local", "-n"]
+    command = ["snakemake", "--profile", "profiles/local", "-np"]
     done = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path / "run", env=commands)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "rule report:" in done.stdout + done.stderr

@@ -195,15 +195,16 @@ def test_folder_of_a_group_names_no_folder(folders):
 
     restored = layout.restored_store(results, "a", "m")
     for format in layout.EXPORT_EXTENSIONS:
-        out = layout.exported_path(results, "a-m", format, "meier")
+        out = layout.export_folder(results, "a", "m") / f"a-m{layout.EXPORT_EXTENSIONS[format]}"
         done = layout.export_marker(results, "a", "m") if format == "tiff" else project / f"{format}.done"
         options = ("--format", format, "--done", done, "--settings", json.dumps(dataset))
         run("export-result", restored, out, *options)
-        assert layout.exported_path(results, layout.measured_name("a"), format, "meier").exists()
+        assert out.with_name(out.name.replace("a-m", layout.measured_name("a"))).exists()
     models = {"m": {"task": "vemdiffuse-i", "weights": "linear"}}
     datasets = {"a": dataset | {"group": "meier"}}
     config = {"datasets": datasets, "models": models, "restorations": [restoration], "export": "tiff"}
     run("report", results, project / "experiments", results / "report.html", "--settings", json.dumps(config))
-    for page in ("index.html", "a-m.html"):
-        assert "Warning" in (out.parent / page).read_text(encoding="utf-8")
+    card = layout.page_card(results, "a", "m")
+    assert all("Warning" in json.loads(card.read_bytes())[part] for part in ("page", "entry"))
+    card.rename(out.with_name(card.name))
     assert not leaks(out.parent)

@@ -12,16 +12,20 @@ from emdiffuse.cli import stages
 from emdiffuse.config import Config, layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.evaluation.report.write import write_report
 from emdiffuse.project.completion import complete_config
-from emdiffuse.project.delivery import arrange_exports
+from emdiffuse.project.delivery import hand_over
 from emdiffuse.project.exports import export_result
+from emdiffuse.project.jobs.judging import Judge
+from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.running.data.cleaning import StoreCleaner
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.stores.array import Array
-from emdiffuse.writers.export_record import Export, export_of, planned_export
+from emdiffuse.stores.provenance import read_provenance
+from emdiffuse.writers.export_record import Export, export_of, planned_path
 
 ACQUIRED = layout.acquired_store(RESULTS, "a")
 REGISTERED = layout.registered_store(RESULTS, "a")
@@ -103,11 +107,31 @@ def add_labels() -> None:
     zarr.create_array(LABELS, data=measured_slices(), overwrite=True)
 
 
+def run_exports(config: Config, with_report: bool = False) -> None:
+    """Run the job that exports the result if it is due, and perhaps the report."""
+    jobs = list_jobs(config, Path())
+    job = jobs.get("export_result/a/m")
+    export = export_of(config, RESULTS, config.restorations[0]) if job else None
+    if job and not (export and export.result_hash == read_provenance(RESTORED).hash and not job.damage()):
+        out = planned_path(config, RESULTS, config.restorations[0])
+        dataset = config.datasets["a"]
+        export_result(RESTORED, out, config.export_format("a"), job.record, dataset, dataset.images)
+    if job and with_report:
+        write_report(config, RESULTS, Path("experiments"), layout.report(RESULTS))
+
+
+def build_folders(config: Config) -> list[str]:
+    """Hand over as a run does, and return the errors. The export counts as current if the result is."""
+    judge = Judge(list_jobs(config, Path()))
+    is_current = "pyramid/a/m" in judge.jobs and not judge.change("pyramid/a/m")
+    return hand_over(judge, done=["a/m"] * is_current)[1]
+
+
 def deliver(config: Config) -> Export:
-    """Arrange the exports and run the job that exports the result, as a run with the key `export` does."""
-    arrange_exports(config, RESULTS)
-    export = planned_export(config, RESULTS, config.restorations[0])
-    marker = layout.export_marker(RESULTS, "a", "m")
-    dataset = config.datasets["a"]
-    export_result(RESTORED, export.path, export.format, marker, dataset, dataset.images)
-    return export_of(config, RESULTS, config.restorations[0])
+    """Export the result and hand it over; return its files in the folder of its group."""
+    run_exports(config)
+    build_folders(config)
+    export = export_of(config, RESULTS, config.restorations[0])
+    folder = layout.delivery_folder(RESULTS, config.datasets["a"].group)
+    parts = tuple(folder / export.name_of(part) for part in export.parts)
+    return export._replace(path=folder / export.path.name, parts=parts)

@@ -34,7 +34,6 @@ from emdiffuse.stores.provenance import Provenance, raw_file_provenance, read_pr
 from emdiffuse.stores.tissue import masked_provenance
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.provenance import training_provenance
-from emdiffuse.writers.export_record import export_of
 
 CUBIC = {"z": 10, "y": 10, "x": 10}
 SAMPLER = {"steps": 2, "samples": 2}
@@ -283,9 +282,7 @@ def _make_results(config: Project) -> None:
     _record("check thin/with-n", evaluation.check_provenance(config.restorations[4], source, *models))
     output("report").touch()
     for item in config.restorations:
-        page = export_of(config, RESULTS, item).page
-        page.parent.mkdir(exist_ok=True)
-        page.touch()
+        write_json(layout.page_card(RESULTS, item.dataset, item.label), {"key": ""})
     inputs = evaluation.report_hash(with_decisions(config, RESULTS), RESULTS)
     write_json(output("report").with_suffix(".json"), {"inputs": inputs})
 

@@ -60,6 +60,8 @@ LAZY_IMPORTS = (
     "typer.rich_utils",
 )
 """Modules that these import only at run time."""
+WIDE_TERMINAL = {"COLUMNS": "2000"}
+"""Keeps the workflow from wrapping the messages that tests look for."""
 
 
 @contextlib.contextmanager
@@ -82,7 +84,11 @@ def forked_commands(folder: Path, *scripts: Path) -> Iterator[dict[str, str]]:
     try:
         assert server.stdout is not None
         assert server.stdout.read(1), "the server did not start"
-        yield {**os.environ, "PATH": os.pathsep.join([*map(str, folders), os.environ["PATH"]])}
+        yield {
+            **os.environ,
+            **WIDE_TERMINAL,
+            "PATH": os.pathsep.join([*map(str, folders), os.environ["PATH"]]),
+        }
     finally:
         server.kill()
         server.wait()

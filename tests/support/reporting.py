@@ -14,12 +14,14 @@ import numpy as np
 import pytest
 from helpers import INTENSITY, made_once, volume_facts, without_bm3d, write_volume
 
-from emdiffuse.config import Config
+from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import parse
 from emdiffuse.evaluation.evaluate import evaluate
+from emdiffuse.evaluation.report.handing_over import Delivery, pages_of_folder
 from emdiffuse.evaluation.report.write import write_report
 from emdiffuse.stores.array import create_image_array
-from emdiffuse.stores.volume import write_image_metadata
+from emdiffuse.stores.volume import open_volume, write_image_metadata
+from emdiffuse.writers.export_record import Export, planned_path
 
 CONFIG = {
     "datasets": {
@@ -107,7 +109,18 @@ def measure(folder: Path) -> dict:
 
 
 def report(folder: Path, config: dict = CONFIG) -> str:
-    write_report(parse(Config, config), folder / "results", folder / "experiments", folder / "report.html")
+    """Write the report, and with `export` the pages, as if the results had been exported."""
+    parsed, results = parse(Config, config), folder / "results"
+    deliveries = []
+    for item in parsed.exported_restorations:
+        made = open_volume(layout.restored_store(results, item.dataset, item.label)).facts.made
+        export = Export(made.hash if made else "", parsed.export, planned_path(parsed, results, item))
+        export.write(layout.export_marker(results, item.dataset, item.label))
+        deliveries.append(Delivery(item, export))
+    write_report(parsed, results, folder / "experiments", folder / "report.html")
+    for name, text in pages_of_folder(parsed, results, "", deliveries):
+        layout.delivery_folder(results).mkdir(exist_ok=True)
+        (layout.delivery_folder(results) / name).write_text(text, encoding="utf-8")
     return (folder / "report.html").read_text()
 
 

@@ -14,6 +14,7 @@ import numpy as np
 import pytest
 import tifffile
 import yaml
+from forking import WIDE_TERMINAL
 from helpers import ROOT
 
 SMALL: dict[str, Any] = {
@@ -52,13 +53,16 @@ NO_RUN = {"--dry-run", "--report", "--touch", "--delete-all-output"}
 def snakemake(command: list[Any], **keywords: Any) -> subprocess.CompletedProcess[str]:
     """Run Snakemake. After every successful run, check that a second one would do nothing."""
     words = list(map(str, command))
+    if "--dry-run" in words:  # our profiles would hide the jobs
+        words.insert(words.index("--dry-run"), "--printshellcmds")
     done = subprocess.run(words, capture_output=True, text=True, **keywords)
     if done.returncode == 0 and NO_RUN.isdisjoint(words):
         while "--forcerun" in words:
             start = words.index("--forcerun")
             words[start:] = dropwhile(lambda word: not word.startswith("-"), words[start + 1 :])
         words = [word for word in words if word != "--forceall"]
-        words.insert(words.index("--") if "--" in words else len(words), "--dry-run")
+        end = words.index("--") if "--" in words else len(words)
+        words[end:end] = ["--dry-run", "--printshellcmds"]
         again = subprocess.run(words, capture_output=True, text=True, **keywords)
         text = again.stdout + again.stderr  # with --until, Snakemake never says "Nothing to be done"
         assert again.returncode == 0 and not re.search(r"(?m)^ *(?:local)?rule \w+:", text), text[-3000:]
@@ -119,7 +123,11 @@ class Project:
         """The environment of the forked commands, or else of the tests' interpreter."""
         if self.commands:
             return self.commands
-        return {**os.environ, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
+        return {
+            **os.environ,
+            **WIDE_TERMINAL,
+            "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+        }
 
     def run(
         self, *options: str, check: bool = True, profile: str = "local"

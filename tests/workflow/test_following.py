@@ -42,6 +42,8 @@ def test_each_run_takes_the_files_that_were_complete_at_its_start(tmp_path, monk
     assert "stack/07.tif, stack/08.tif" in Path("results/report.html").read_text(encoding="utf-8")
 
     EXPORTED.unlink()
-    assert project.pending() == {"export_result a m", "report"}
+    assert not project.pending()
+    project.run()
+    assert_exported(7)
     save(7)
     assert "acquire a" in project.pending()

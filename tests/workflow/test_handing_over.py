@@ -5,6 +5,7 @@ Both of these have a marker in their names and folders, and a grating in their p
 
 import re
 import shutil
+import subprocess
 
 import cv2
 import numpy as np
@@ -98,11 +99,12 @@ def test_folder_of_a_group_holds_no_marker(project):
 
 def test_each_image_is_exported_under_its_name(project):
     folder = project.folder / f"results/exported/{MARKER}_lab/{MARKER}_other"
-    restored = {file.stem: tifffile.imread(file).astype(float) for file in folder.iterdir()}
-    assert restored.keys() == set(IMAGES)
+    restored = {name: tifffile.imread(folder / f"restored-{name}.tif").astype(float) for name in IMAGES}
+    assert len(files_of(folder)) == 2 * len(IMAGES)
     for name in IMAGES:
         raw = tifffile.imread(project.folder / f"{MARKER}_group/{name}.tif")
         assert min(restored, key=lambda other: np.abs(restored[other] - raw).mean()) == name
+        np.testing.assert_array_equal(tifffile.imread(folder / f"measured-{name}.tif"), raw)
 
 
 @pytest.mark.parametrize("format", layout.EXPORT_EXTENSIONS)
@@ -122,13 +124,13 @@ def test_model_holds_no_picture_and_no_folder(project):
         assert f"{MARKER}_scans".encode() not in content and str(project.folder).encode() not in content
 
 
-def test_deleted_page_is_made_again_by_the_report_alone(project):
+def test_deleted_page_needs_no_job(project):
     page = project.folder / "results/exported/meier/liver.html"
     moved = page.rename(project.folder / "sent.html")
     pending = project.pending()
     refusal = project.run("--dry-run", "results/exported/meier/liver.html", check=False)
     moved.rename(page)
-    assert pending == {"report"}
+    assert not pending
     assert "ask for results/report.html" in refusal.stdout + refusal.stderr
 
 
@@ -138,7 +140,9 @@ def test_new_group_and_notes_only_move_the_files_and_renew_the_pages(project, tm
     )
     exported = project.folder / "results/exported"
     written = (exported / "meier/liver.tif").stat().st_mtime_ns
-    project.config["datasets"]["liver"] |= {"group": "schulz", "notes": {"Genotype": "mutant"}}
+    project.config["datasets"]["liver"] |= {"notes": {"Genotype": "mutant"}}
+    assert not project.pending()
+    project.config["datasets"]["liver"] |= {"group": "schulz"}
     assert project.pending() == {"report"}
     project.run()
     assert not (exported / "meier").exists() and (exported / "schulz/liver.tif").stat().st_mtime_ns == written
@@ -158,3 +162,28 @@ def test_pages_follow_the_sheet_although_a_new_specimen_fails(project, tmp_path)
     index = project.folder / f"results/exported/{MARKER}_lab/index.html"
     assert done.returncode and 'href="liver.html"' in index.read_text(encoding="utf-8")
     assert f"{MARKER}_lab (incomplete)" in done.stdout + done.stderr
+    assert "Missing: torn" in index.read_text(encoding="utf-8")
+
+
+def test_terminal_is_brief_and_narrow(project, tmp_path):
+    config = {
+        "datasets": {name: {"source": f"{name}.tif", "images": True} for name in "abcd"},
+        "export": "tiff",
+    }
+    for name in config["datasets"]:
+        (tmp_path / f"{name}.tif").write_bytes((project.folder / "liver.tif").read_bytes()[:3000])
+    project = Project.existing(tmp_path, config, project.commands | {"COLUMNS": "80"})
+    dry_run, failure = (
+        subprocess.run(
+            project.command(*options), cwd=tmp_path, env=project.commands, capture_output=True, text=True
+        )
+        for options in (["--dry-run"], [])
+    )
+    assert len((dry_run.stdout + dry_run.stderr).splitlines()) <= 30
+    assert (
+        failure.returncode
+        and "logs/acquire/a.log" in failure.stderr
+        and not re.search("Error|Exception", failure.stderr)
+    )
+    lines = [line for line in failure.stderr.splitlines() if "profiles" not in line]  # which has a long path
+    assert max(map(len, lines)) <= 120

@@ -7,13 +7,13 @@ import pytest
 import tifffile
 from small_project import Project
 
-from emdiffuse.project.export_stamps import existing_exports
+from emdiffuse.writers.export_stamps import existing_exports
 
 pytestmark = pytest.mark.slow
 
 
 def exported(project):
-    return sorted(file.name for file in (project.folder / "results/exported").glob("*.tif"))
+    return sorted(file.name for file in (project.folder / "results/exported").glob("[!m]*.tif"))
 
 
 def update(file, **values):
@@ -39,7 +39,7 @@ def test_specimen_gets_the_model_that_has_won_or_no_result(tmp_path, specimen, c
     project.run()
     assert exported(project) == ["cell-pretrained.tif", "other.tif"]
     assert (tmp_path / "results/exported/cell-pretrained.html").exists() and not project.pending()
-    (store,) = existing_exports(tmp_path / "results", "cell").values()
+    (store,) = set(existing_exports(tmp_path / "results", "cell").values())
     assert store.parent.name == "mine"
 
     # A network that has hardly been trained stands for a winner that does harm here.

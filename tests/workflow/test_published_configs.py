@@ -44,7 +44,7 @@ def test_every_task_has_a_published_config():
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_published_config_plans_a_whole_run(path, folder, commands):
-    command = ["snakemake", "--snakefile", str(ROOT / "workflow/Snakefile"), "--dry-run"]
+    command = ["snakemake", "--snakefile", str(ROOT / "workflow/Snakefile"), "--dry-run", "-p"]
     options = [
         "--configfile",
         str(path),

@@ -4,10 +4,10 @@
 rule export_result:
     """Write a result in the format of the key `export`, under the name of its dataset.
 
-    A stack comes with its measured slices, and separate images get a file each. The job's cores share a large TIFF, MRC or HDF5 file, and an
+    It comes with what was measured, and separate images get a file each. The job's cores share a large TIFF, MRC or HDF5 file, and an
     interrupted job resumes it.
 
-    Output: files in results/exported, which are recorded in results/restored/{dataset}/{model}/exported.done.
+    Output: results/restored/{dataset}/{model}/exported, which the end of the run links into results/exported.
     """
     input:
         earlier_jobs("export_result"),

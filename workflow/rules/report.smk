@@ -2,12 +2,12 @@
 
 
 rule report:
-    """Write the report of the whole project, and with `export` a page for each result and an index for each group.
+    """Write the report of the whole project, and with `export` draw the page of each result.
 
     They are built from the finished stores and scores, so their settings change no number. A job for each would
     take far longer to start than to draw its page.
 
-    Output: results/report.html, with its numbers in report.csv and report.json; the pages in results/exported.
+    Output: results/report.html, with its numbers in report.csv and report.json; page.json beside each export.
     """
     input:
         earlier_jobs("report"),

@@ -11,6 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, central_slice, downscale_box
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.report.pictures import (
     MAX_REGION_SIDE,
     WEBP_QUALITIES,
@@ -89,6 +90,27 @@ def opening_pictures(
         "slice": z,
         "is_cropped": tops[0].shape != first.restored.array.shape[1:],
         "is_unchanged": all(np.array_equal(top, tops[0]) for top in tops),
+    }
+
+
+def new_slice_pictures(view: RestorationView, budget: int) -> dict[str, Any] | None:
+    """Return the new slice in the middle of a gap between its two measured neighbours; None without gaps."""
+    grid = view.grid
+    z = view.middle[0]
+    if not isinstance(grid, SliceGrid) or not grid.gaps or z not in grid.generated(gap := grid.gap_of(z)):
+        return None
+    neighbours = grid.bounding_slices[gap : gap + 2]
+    window = view.box[1:]
+    before, after = (np.nan_to_num(view.input.array[slice(n, n + 1), *window][0]) for n in neighbours)
+    limits = display_limits(np.stack([before, after]))
+    planes = [before, view.plane("restored", 0), after]
+    width = before.shape[1]
+    return {
+        "tops": encode_webp_within_budget([to_gray(plane, *limits) for plane in planes], budget),
+        "width": width,
+        "bar": scale_bar_fields(width, view.pixel_size),
+        "slice": z,
+        "neighbours": neighbours,
     }
 
 

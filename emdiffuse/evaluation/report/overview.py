@@ -78,12 +78,15 @@ class RestorationRow:
             self.shipped = None
             if self.verdict.mark == "worse":
                 self.verdict = SAMPLE_VERDICT
+        if comparison and not result:  # "Not tested" would contradict the sentence on this comparison
+            self.verdict = self.verdict._replace(headline="Not compared with other methods")
         self.loss = comparison.warning if comparison else ""
         if self.loss:
             self.verdict = PlainVerdict(ERASES_DETAIL, "fault")
         self.warns = bool(warnings) or self.verdict.mark in ("worse", "fault")
-        is_stack = not config.datasets[item.dataset].images  # a noisy image alone can rarely be judged
-        is_unjudged = is_stack and comparison and not self.loss and comparison.is_doubtful
+        # A noisy image alone can rarely be judged.
+        self._is_stack = not config.datasets[item.dataset].images
+        is_unjudged = self._is_stack and comparison and not self.loss and comparison.is_doubtful
         if (warnings or is_unjudged) and self.verdict.mark not in ("worse", "fault"):
             self.verdict = self.verdict._replace(mark="warned")
 
@@ -108,7 +111,8 @@ class RestorationRow:
         elif self.warnings:
             return ""
         else:
-            sentence = "A comparison with the measured slices found no erased detail."
+            measured = "slices" if self._is_stack else "images"
+            sentence = f"A comparison with the measured {measured} found no erased detail."
         return f"{sentence} {comparison.extent}".rstrip()
 
     @property

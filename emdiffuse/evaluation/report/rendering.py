@@ -14,7 +14,7 @@ from emdiffuse.runtime.wording import format_two_digits, plural
 
 
 def render(template: str, **values: object) -> str:
-    """Return the HTML of the template "report", "specimen" or "index"."""
+    """Return the HTML of a template, such as "report"."""
     return _environment().get_template(f"{template}.html.j2").render(values)
 
 

@@ -9,11 +9,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+from numpy.typing import NDArray
+
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.core.boxes import shape_of
 from emdiffuse.decision.record import choices_of
 from emdiffuse.evaluation.own_result import ResultComparison, load_or_compare
-from emdiffuse.evaluation.provenance import has_stores, needs_excerpt
+from emdiffuse.evaluation.provenance import has_excerpt, has_stores, needs_excerpt
 from emdiffuse.evaluation.report import pictures
 from emdiffuse.evaluation.report.excerpts import WRITE_ERRORS, open_excerpt, save_excerpt
 from emdiffuse.evaluation.report.files import read_evaluation, read_scores
@@ -74,10 +77,21 @@ def load_view(
     view = read_view(config, row, results, side)
     if has_stores(config, row.item, results):
         if with_sample:
-            view = replace(view, sample=diffusion_sample(view))
+            view = replace(view, sample=_sample(config, row, results, view))
         with suppress(*WRITE_ERRORS):
             save_excerpt(config, row.item, results, view)
     return view
+
+
+def _sample(
+    config: Config, row: RestorationRow, results: Path, view: RestorationView
+) -> NDArray[np.float32] | None:
+    """Return the diffusion sample of a view. It is slow to draw, so that of the same excerpt is taken."""
+    if has_excerpt(config, row.item, results):
+        earlier = open_excerpt(config, row.item, results, row.result)
+        if earlier.sample is not None and (earlier.box, earlier.middle) == (view.box, view.middle):
+            return earlier.sample
+    return diffusion_sample(view)
 
 
 def details_of(

@@ -94,7 +94,13 @@ def plain_verdict(result: dict[str, Any]) -> PlainVerdict:
         rival, test = TESTS.get(result.get("kind", ""), TRUTH_TEST)
         mark = _mark_of(gains)
         sentences = [test, *_explain_gains(gains), *_explain_denoising(result)]
-        return PlainVerdict(HEADLINES[mark].format(rival), mark, " ".join(sentences))
+        seems_worse = (
+            mark == "unknown" and gains[0].measure == "PSNR" and (gains[0].mean or 0) < -CLEAR_GAIN_DB
+        )
+        headline = (
+            "Seems worse than {}, but there is too little data to be sure" if seems_worse else HEADLINES[mark]
+        )
+        return PlainVerdict(headline.format(rival), mark, " ".join(sentences))
 
     by_eye = "Only the pictures can show whether fine detail was lost."
     if "noise_removed" in result:
@@ -125,7 +131,8 @@ def _explain_gains(gains: list[Gain]) -> Iterator[str]:
     change = format_percent(abs(1 - 10 ** (-first.mean / 20)))
     direction = "smaller" if first.mean >= 0 else "larger"
     doubt = ", which could be chance" if first.outcome == "same" else ""
-    yield f"The error was {change} {direction} than with {first.rival}{doubt}."
+    comparison = "the same as" if change == format_percent(0) else f"{change} {direction} than"
+    yield f"The error was {comparison} with {first.rival}{doubt}."
     for gain in others:
         if gain.outcome in ("better", "worse") and gain.outcome != first.outcome:
             clause = MEASURE_CLAUSES.get(gain.measure, f"The {gain.measure} was")

@@ -21,7 +21,7 @@ from emdiffuse.evaluation.report.excerpts import WRITE_ERRORS, copy_store_metada
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.methods import cited_references
 from emdiffuse.evaluation.report.overview import RestorationRow, urgent_first
-from emdiffuse.evaluation.report.pages import write_pages
+from emdiffuse.evaluation.report.pages import draw_cards
 from emdiffuse.evaluation.report.pictures import MAX_REGION_SIDE
 from emdiffuse.evaluation.report.pipeline import pipeline_rows, stage_times
 from emdiffuse.evaluation.report.preparation import (
@@ -153,12 +153,12 @@ def _results_as_json(config: Config, specimens: Sequence[Specimen]) -> list[dict
 def _write_pages(
     config: Config, results: Path, specimens: Sequence[Specimen], report: Path
 ) -> dict[RestorationRow, dict[str, str]]:
-    """Write the page of each exported result; return the name of its file, and a link from the report."""
+    """Draw the page of each exported result; return the name of its file, and a link from the report."""
     exports = {}
-    for delivery in write_pages(config, results, specimens) if config.export else ():
-        file = delivery.export.path.relative_to(layout.delivery_folder(results))
-        link = os.path.relpath(delivery.export.page, report.parent)
-        exports[delivery.row] = {"file": file.as_posix(), "link": Path(link).as_posix()}
+    for row, export in draw_cards(config, results, specimens).items():
+        group = config.datasets[row.name].group
+        link = os.path.relpath(layout.delivery_folder(results, group) / export.page_name, report.parent)
+        exports[row] = {"file": Path(group or "", export.path.name).as_posix(), "link": Path(link).as_posix()}
     return exports
 
 

@@ -1,8 +1,8 @@
 """Derive the receipts of work that has none, from the provenance in its results.
 
 That is the work of 0.8.0 and earlier, and work whose receipts a scratch file system has purged. A provenance
-does not say which values were defaults. So a setting that differs from today's counts as an edit only if the
-user has written its key, and a key that was removed just before the upgrade looks like a changed default.
+does not say which values were defaults. So a setting that differs from today's counts as an edit if the user
+has written its key, or if no release had the recorded value as its default.
 """
 
 from collections.abc import Callable, Iterator
@@ -13,6 +13,7 @@ from typing import Any
 
 from emdiffuse.acquisition.conversion.provenance import conversion_provenance
 from emdiffuse.config import Restoration, layout
+from emdiffuse.config.former_defaults import was_never_default
 from emdiffuse.config.shipped import model_folder, shipped_name
 from emdiffuse.decision.record import SavedDecision, with_decisions
 from emdiffuse.evaluation.provenance import report_hash
@@ -92,7 +93,11 @@ class Adoption:
 
         recorded, expected = self._settings(job, link)
         differing = different_keys(recorded, expected)
-        edited = [key for key in differing if _is_written(key, job.asked)]
+        edited = [
+            key
+            for key in differing
+            if _is_written(key, job.asked) or was_never_default(key, recorded.get(key))
+        ]
         # Where nothing is recorded under a key, any other value than today's will do.
         settings = job.settings | {key: recorded.get(key, OTHER) for key in differing}
         settings |= {key: OTHER for key in differing if settings[key] == job.settings.get(key)}

@@ -16,8 +16,9 @@ from emdiffuse.project.jobs.job import Job
 from emdiffuse.project.jobs.listing import JobList
 from emdiffuse.project.jobs.receipts import Receipt, read_receipt, receipt_file
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.additions import NO_GRID
+from emdiffuse.runtime.files.additions import NO_GRID, json_or_empty
 from emdiffuse.runtime.files.atomic import atomic_file, discard_folder, scratch_folder, swap_in, write_json
+from emdiffuse.runtime.files.copies import is_copy
 from emdiffuse.runtime.files.hdf5_additions import is_hdf5
 from emdiffuse.runtime.files.leftovers import TEMPORARY_PATTERN
 from emdiffuse.runtime.files.links import link_file, link_folder
@@ -63,6 +64,12 @@ class EarlierResult:
             else:
                 os.link(path, copy)
         os.link(self._present_receipt, self._folder / "receipt.json")
+
+    def is_in_place(self) -> bool:
+        """Return whether the job has not yet replaced any file of it. A store records that itself."""
+        existed = json_or_empty(self._folder / PATHS_FILE)
+        pairs = ((self.copy_of(self._run / name), self._run / name) for name in existed)
+        return all(is_copy(copy, file) for copy, file in pairs if copy.is_file() or file.is_file())
 
     def put_back(self) -> None:
         """Make it the job's result again; raise an error if it is not intact, or if labels would not fit."""

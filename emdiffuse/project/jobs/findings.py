@@ -1,6 +1,5 @@
 """What only the files can tell about a job: the checksums of its inputs, and the state of its result."""
 
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -23,7 +22,7 @@ from emdiffuse.runtime.files.manifest import Manifest, describe_loss
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import Provenance, raw_file_provenance, read_provenance
 from emdiffuse.version import __version__
-from emdiffuse.writers.export_record import export_of, read_export
+from emdiffuse.writers.export_record import read_export
 
 UNREADABLE = "unreadable"
 """The checksum of a file that cannot be read. The job then runs, and says what is wrong."""
@@ -70,27 +69,14 @@ def exported_files(marker: Path) -> list[Path]:
     return export.files if export else []
 
 
-def lost_export(marker: Path) -> str | None:
-    """Return what the files and folders of an export have lost."""
-    for out in exported_files(marker):
-        manifest = Manifest(out)
-        if lost := manifest.missing() if out.is_file() or manifest.is_ours else out:
-            return describe_loss(lost)
-    return None
+def cards(config: Config, results: Path) -> list[Path]:
+    """Return the files from which the pages that are handed over are assembled."""
+    return [layout.page_card(results, item.dataset, item.label) for item in config.exported_restorations]
 
 
-def pages(config: Config, results: Path) -> Iterator[Path]:
-    """Yield the pages and tables that are handed over."""
-    for item in config.restorations if config.export else ():
-        export = export_of(config, results, item)
-        group = config.datasets[item.dataset].group
-        index = layout.index_page(results, group) if group else None
-        yield from filter(None, (export.page, export.table, index))
-
-
-def lost_page(config: Config, results: Path) -> str | None:
-    """Return which of the `pages` is missing."""
-    return next((f"{file} is missing" for file in pages(config, results) if not file.exists()), None)
+def lost_card(config: Config, results: Path) -> str | None:
+    """Return which of the `cards` is missing or damaged."""
+    return next((f"{file} is missing" for file in cards(config, results) if not json_or_empty(file)), None)
 
 
 def lost_weights(model: Path) -> str | None:

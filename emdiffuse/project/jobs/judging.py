@@ -186,20 +186,28 @@ class Judge:
         if name in self._given:
             found = fingerprint(job.rule, job.record) or ""
             return Receipt(__version__, {}, {}, {}, {}, found, found)
-        return self._undone(name) or self._stored(name) or self._adoption.receipt(name)
+        receipt = self._undone(name) or self._stored(name) or self._adoption.receipt(name)
+        # A store that stands in for lost raw data never gets another receipt, so its record counts.
+        found = fingerprint(job.rule, job.record) if job.is_final() and not self._undone(name) else None
+        return (
+            receipt._replace(result=found, token=found)
+            if receipt and found and found != receipt.result
+            else receipt
+        )
 
     def undone(self) -> list[EarlierResult]:
         """Return the earlier results that count as current, because a change was undone."""
         return [EarlierResult(self.jobs, job) for name, job in self.jobs.items() if self._undone(name)]
 
     def _earlier_receipt(self, name: str) -> Receipt | None:
-        """Return the receipt of a job's earlier result, if that is current and the present one is not."""
+        """Return the receipt of a job's earlier result, if that is current and not the present one."""
         job = self.jobs[name]
         earlier = EarlierResult(self.jobs, job)
         if name in self._given or not earlier.receipt or not self._has_inputs(job, earlier.receipt):
             return None
         present = self._stored(name)
-        if present and self._has_inputs(job, present) and not why_stale(job, present):
+        is_interrupted = present == earlier.receipt and not earlier.is_in_place()
+        if present and not is_interrupted and self._has_inputs(job, present) and not why_stale(job, present):
             return None
         is_current = not _changed_keys(job, earlier.receipt) and job.has_data_of(earlier.copy_of)
         return earlier.receipt if is_current else None

@@ -159,7 +159,9 @@ class Keys:
         return _without(asked, {"model": ""})
 
     def of_report(self) -> JobKeys:
-        """Return the whole configuration, in short."""
-        asked = self.written.model_dump(mode="json", exclude_unset=True)
+        """Return the whole configuration in short, except for the notes, which no job needs."""
+        notes = {"datasets": {"__all__": {"notes"}}}
+        settings = self.project.model_dump(mode="json", exclude=notes)
+        asked = self.written.model_dump(mode="json", exclude=notes, exclude_unset=True)
         key = "the configuration"
-        return {"settings": {key: digest(self.project)}, "asked": {key: digest(asked)}}
+        return {"settings": {key: digest(settings)}, "asked": {key: digest(asked)}}

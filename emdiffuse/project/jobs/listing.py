@@ -21,16 +21,17 @@ from emdiffuse.project.running.data.keeping import RawData
 from emdiffuse.project.running.data.remaking import StoreDependencies
 from emdiffuse.restoration.planning.plan import marker_file
 from emdiffuse.training.provenance import UNFINISHED_MARKER, code_of
-from emdiffuse.writers.export_record import planned_export
+from emdiffuse.writers.export_record import planned_path, spoilt_export
 
 
 class JobList(dict[str, Job]):
     """The jobs of a project by their IDs, and what they were listed from."""
 
-    def __init__(self, project: Project, run: Path, results: Path) -> None:
+    def __init__(self, project: Project, run: Path, raw: RawData) -> None:
         self.project = project
         self.run = run
-        self.results = results
+        self.raw = raw
+        self.results = raw.results
 
 
 def list_jobs(
@@ -48,7 +49,7 @@ def list_jobs(
     listed += [job for item in project.restorations for job in stages.restoration(item)]
     if project.restorations:
         listed.append(stages.report(listed))
-    jobs = JobList(project, run, raw.results)
+    jobs = JobList(project, run, raw)
     jobs.update((job.id, job) for job in listed)
     return jobs
 
@@ -324,7 +325,7 @@ class _Stages:
             has_share=partial(findings.has_share, plan),
         )
 
-        if project.export:
+        if project.export_format(item.dataset):
             yield self._export(item)
         if checked:
             check = layout.check(*names)
@@ -354,19 +355,18 @@ class _Stages:
     def _export(self, item: Restoration) -> Job:
         project = self.project
         dataset = project.datasets[item.dataset]
-        export = planned_export(project, self.results, item)
+        format = project.export_format(item.dataset)
         marker = layout.export_marker(self.results, item.dataset, item.label)
-        command = _words("export-result", self._restored(item), export.path, "--format", export.format)
-        command += _words("--done", marker)
+        command = _words("export-result", self._restored(item), planned_path(project, self.results, item))
+        command += _words("--format", format, "--done", marker)
+        command += ["--settings", dataset.but(group=None, notes={}).canonical()]
         if label := self._pretrained_labels.get(item.label):
-            renamed = planned_export(project, self.results, item.but(name=label))
-            command.append(f"--if-pretrained={renamed.path}")
-        if not dataset.holds_pairs:
-            command += ["--settings", dataset.but(group=None, notes={}).canonical()]
-        if (project.written or project).datasets[item.dataset].images and not dataset.aligned_by:
+            renamed = planned_path(project, self.results, item.but(name=label))
+            command.append(f"--if-pretrained={marker.with_suffix('') / renamed.name}")
+        if not project.has_slices(item.dataset) and not dataset.aligned_by:
             command.append("--images")
-        # Files only move between groups. But a first group completes the export of an earlier release.
-        settings: Settings = {"export": export.format, **({"group": True} if dataset.group else {})}
+        # A first group completes the export of an earlier release.
+        settings: Settings = {"export": format, **({"group": True} if dataset.group else {})}
         return Job(
             "export_result",
             {"dataset": item.dataset, "model": item.label},
@@ -377,7 +377,8 @@ class _Stages:
             settings=settings,
             asked=settings,
             needs=[f"pyramid/{item.key}"],
-            damage=partial(findings.lost_export, marker),
+            reads=[self._source(item)[1]] if dataset.holds_pairs else [],
+            damage=partial(spoilt_export, marker, layout.delivery_folder(self.results, dataset.group)),
         )
 
     def _scoring(self, item: Restoration) -> Iterator[Job]:
@@ -447,14 +448,14 @@ class _Stages:
             ),
             record=numbers,
             outputs=[report, report.with_suffix(".csv"), numbers],
-            side_files=partial(findings.pages, project, self.results),
+            side_files=partial(findings.cards, project, self.results),
             needs=[
                 job.id for job in jobs if job.rule in ("pyramid", "evaluate", "check") or job.id in trained
             ],
             reads=[self._store(name)[1] for item in shown for name in project.shown_stores(item)],
             follows=[*(f"register/{name}" for name in dict.fromkeys(datasets)), *exports],
             change=lambda: findings.other_files_left_out(numbers, self.raw.left_out),
-            damage=partial(findings.lost_page, project, self.results),
+            damage=partial(findings.lost_card, project, self.results),
             **self.keys.of_report(),
         )
 

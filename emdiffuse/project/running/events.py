@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 import warnings
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -26,11 +26,9 @@ from snakemake.logging import logger
 from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.acquisition.pairs.held_out import require_held_out
-from emdiffuse.config import Config, Restoration, layout
+from emdiffuse.config import layout
 from emdiffuse.config.restorations import shown_name
-from emdiffuse.project.delivery import arrange_exports
-from emdiffuse.project.export_names import pretrained_labels
-from emdiffuse.project.jobs.findings import lost_page
+from emdiffuse.project.jobs.findings import lost_card
 from emdiffuse.project.jobs.orders import BLOCKED, FAILED, outcome, read_batch, read_order, stop_batch
 from emdiffuse.project.notices import startup_notices
 from emdiffuse.project.running.agenda import Agenda
@@ -46,7 +44,13 @@ from emdiffuse.project.running.folder import back_up_records, hold_lock
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.retired_results import print_retired_work
 from emdiffuse.project.running.run import WorkflowRun
-from emdiffuse.project.running.status.ending import print_findings, print_lines, print_results, print_unlisted
+from emdiffuse.project.running.status.ending import (
+    print_failures,
+    print_findings,
+    print_lines,
+    print_results,
+    print_unlisted,
+)
 from emdiffuse.project.running.status.jobs import (
     SILENT_END_PHRASE,
     ScheduledJob,
@@ -72,7 +76,7 @@ from emdiffuse.runtime.status import (
     earlier_log,
     is_superseded,
 )
-from emdiffuse.runtime.wording import abbreviated_list, plural
+from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.training.slurm import require_plain_folder
 from emdiffuse.writers import WRITING_ACTIVITY
@@ -214,8 +218,9 @@ class MainProcessListener(EventListener):
 
         This is a logging filter, so it sees the header before the terminal does.
         """
-        if getattr(record, "event", None) == LogEvent.WORKFLOW_STARTED and self.invocation.writes_log:
-            vars(record).pop("quietness", None)
+        if getattr(record, "event", None) == LogEvent.WORKFLOW_STARTED:
+            if self.invocation.writes_log:
+                vars(record).pop("quietness", None)
             if self.invocation.is_brief:
                 hide_routine_messages(self._members)
         return True
@@ -245,31 +250,24 @@ class MainProcessListener(EventListener):
             self.scheduling.require_valid_resources()
         except EmdiffuseError as error:
             exit_with_error(error)
-        for notice in startup_notices(config):
+        for notice in startup_notices(config, self.run.results):
             logger.warning(notice)
 
-    def _arrange_exports(self) -> None:
-        """Leave in the folders that are handed over only what is listed, unless another run is active.
+    def _hand_over(self) -> tuple[list[str], list[str]]:
+        """Build the folders of the groups, unless another run is active; return the lines and the errors."""
+        from emdiffuse.project.delivery import hand_over  # slow to import
 
-        The earlier export of a specimen that refuses its model leaves too, as other weights have made it.
-        """
         if not (self.invocation.changes_results and self.run.results.is_dir()):
-            return
-        config = self.run.config
-        refused = undecided(self.run.jobs.values())
-        config = config.but(
-            restorations=tuple(item for item in config.restorations if item.key not in refused)
-        )
+            return [], []
+        jobs = self.run.jobs.values()
+        done = {job.name for job in jobs if job.rule == "export_result" and job.state == "done"}
         try:
-            with suppress(ConfigError):
-                hold_lock(Path.cwd())
-                if withdrawn := arrange_exports(config, self.run.results):
-                    names = abbreviated_list([path.name for path in withdrawn], 5)
-                    print_lines([f"Not to be handed over, and so moved to {withdrawn[0].parent}: {names}"])
+            hold_lock(Path.cwd())
+            return hand_over(self.agenda.judge, done, undecided(jobs))
+        except ConfigError:
+            return [], []
         except (EmdiffuseError, OSError) as error:
-            logger.warning(
-                f"warning: {layout.delivery_folder(self.run.results)} may hold outdated files: {error}"
-            )
+            return [], [f"error: {layout.delivery_folder(self.run.results)} is not up to date: {error}"]
 
     def _describe_raw_data(self, name: str) -> None:
         raw = self.run.raw[name]
@@ -290,11 +288,9 @@ class MainProcessListener(EventListener):
         """Explain why jobs run and, unless this is a dry run, prepare their start."""
         if self.invocation.only_touches:
             return
-        if not self._has_started:
-            self._arrange_exports()
         self._register_new_jobs()
         jobs = self.run.unfinished_jobs
-        if self.invocation.is_brief and jobs:
+        if self.invocation.is_brief and jobs and not self.invocation.is_dry_run:
             logger.info(
                 f"Running {plural(len(jobs), 'job')}; `emdiffuse progress` and logs/ have the details."
             )
@@ -309,6 +305,8 @@ class MainProcessListener(EventListener):
             self._register_new_jobs()
         if not self.invocation.changes_results:
             return
+        if record.rule_name == self.run.name_of("result") and "exported.done" in str(record.output):
+            self._hand_over()  # a user's rule may be about to read the files
         jobs = [job for job in self._members.get(record.jobid, ()) if job.state != "done"]
         with suppress(OSError):  # the job reports a full disk, or a file that cannot be read
             if any(job.group and job not in self._submitted for job in jobs):
@@ -387,10 +385,9 @@ class MainProcessListener(EventListener):
         if self._has_started:
             for number in self._members:  # with --quiet, `job_finished` is not called
                 self._read_outcomes(number)
-        self._arrange_exports()  # also if no job was due; jobs may have set earlier files aside
         if not self.invocation.is_dry_run:
             print_unlisted(run.config, run.folder)
-        has_failed = self._conclude() if self._has_started and run.jobs else False
+        is_unnoticed = self._conclude()
         if self.invocation.changes_results:
             self.agenda.release_results()
         print_lines(self._outlook)
@@ -399,17 +396,17 @@ class MainProcessListener(EventListener):
         for name in run.raw.left_out:
             if (refusal := run.raw.refusal(name)) and run.raw[name].new_files:
                 exit_with_error(f"{refusal}; until then, its new files are left out")
-        if has_failed and self.invocation.until:  # Snakemake has left out the rule `finish`
+        if is_unnoticed:
             sys.exit(1)
 
     def _conclude(self) -> bool:
-        """List the results and the failures, and return whether there are any."""
-        jobs = list(self.run.jobs.values())
+        """Hand over and list the results, list the failures, and return whether Snakemake misses any."""
+        jobs = list(self.run.jobs.values()) if self._has_started else []
         if self._is_stopped:
             stopped = [job for job in jobs if SILENT_END_PHRASE in job.reason]
             self.run.record.update(stopped, state="waiting", reason="")
             print("The run was stopped; start it again to do what is left.", file=sys.stderr)
-        print_findings(self.run.results, self.run.config.datasets)
+        print_findings(self.run.results, self.run.config.datasets if jobs else ())
 
         has_report = any(job.rule == "report" and job.state == "done" for job in jobs)
         # A job that failed in the same way in several attempts is listed once.
@@ -417,10 +414,14 @@ class MainProcessListener(EventListener):
         if failed:
             with suppress(OSError, subprocess.CalledProcessError):
                 has_report |= self._report_finished(jobs, failed)
-        print_results(self.run.config, self.run.results, jobs, self._submitted, has_report)
+        lines, errors = self._hand_over()
+        if jobs:
+            print_results(self.run.config, self.run.results, jobs, self._submitted, has_report)
+        print_lines(lines)
         if failed:
-            _list_failures(failed)
-        return bool(failed)
+            print_failures(failed)
+        print_lines(errors)
+        return bool(errors or (failed and self.invocation.until))  # that leaves out the rule `finish`
 
     def _converted_files(self, name: str) -> RawFiles | None:
         """Return the files that a conversion is about to read, which a user's rule may just have made."""
@@ -568,7 +569,7 @@ class MainProcessListener(EventListener):
         )
         has_news |= bool(undecided(failed))  # a specimen has refused its model
         earlier = json_or_empty(layout.report(results).with_suffix(".json"))
-        has_news |= _are_pages_outdated(config, finished, results, earlier)
+        has_news |= bool(lost_card(config.but(restorations=finished), results))
         if "inputs" in earlier and not has_news:
             return False  # the earlier report is complete, and is current again if the change is undone
         failures = [
@@ -577,27 +578,14 @@ class MainProcessListener(EventListener):
         ]
         settings = config.but(restorations=finished).canonical()
         report = layout.report(results)
-        command = ["emdiffuse", "--threads", "1", "report", results, self.run.experiments, report]
+        command = ["emdiffuse", "--log", self.run.logs / "partial_report.log", "--threads", "1"]
+        command += ["report", results, self.run.experiments, report]
         command += ["--settings", as_argument(settings), "--failures", as_argument(json.dumps(failures))]
         command += ["--left-out", as_argument(json.dumps(self.run.raw.left_out))]
         subprocess.run([str(argument) for argument in command], check=True)
-        self._arrange_exports()  # edited pages and tables were set aside
         total = plural(len(config.restorations), "restoration")
         print(f"{report} shows the {len(finished)} of {total} that finished.", file=sys.stderr)
         return True
-
-
-def _are_pages_outdated(
-    config: Config, finished: tuple[Restoration, ...], results: Path, report: Mapping[str, Any]
-) -> bool:
-    """Return whether to renew the pages despite a failure, as groups or notes may have changed.
-
-    Unless a page is lost, they are left alone if the earlier `report` shows a result whose change has failed.
-    """
-    shown = {(entry["dataset"], entry.get("label")) for entry in report.get("results", ())}
-    failed = {(item.dataset, item.label) for item in config.restorations if item not in finished}
-    is_lost = lost_page(config.but(restorations=finished), results)
-    return bool(config.export and (is_lost or shown.isdisjoint(failed)))
 
 
 def _escape_message(record: logging.LogRecord) -> bool:
@@ -613,17 +601,6 @@ def _slurm_comment(job: PlannedJob) -> str:
     return f"rule_{job.rule}_wildcards_{values}" if values else f"rule_{job.rule}"
 
 
-def _list_failures(failed: list[ScheduledJob]) -> None:
-    if any(job.group and SILENT_END_PHRASE in job.reason for job in failed):
-        print(
-            "A crash also stops its batch; at the next start, its dataset runs on its own.", file=sys.stderr
-        )
-    print(f"{len(failed)} failed; correct this and start again to do what is left:", file=sys.stderr)
-    for job in failed:
-        log = f" (see {job.log})" if job.has_log() else ""
-        print(f"error: {job.reason}{log}", file=sys.stderr)
-
-
 def requeue_limit(run: WorkflowRun, jobs: Iterable[ScheduledJob]) -> float:
     """Return how often a cluster job may requeue itself. Only the user limits this for training."""
     if any(job.rule == "train" for job in jobs):
@@ -637,14 +614,11 @@ def has_saved_work(run: WorkflowRun, job: ScheduledJob, since: float) -> bool:
         return True
     if job.rule == "train":  # it saves its state when it is requeued
         return is_newer(layout.training_run(run.folder, job.name) / TRAINING_STATUS_FILE, since)
-    if job.rule == "export_result" and (format := run.config.export):
-        (item,) = (entry for entry in run.config.restorations if f"{entry.dataset}/{entry.label}" == job.name)
-        group = run.config.datasets[item.dataset].group
-        renamed = item.but(name=pretrained_labels(run.config).get(item.label, item.label))
-        names = (layout.measured_name(item.dataset), item.file_name, renamed.file_name)
-        files = [layout.exported_path(run.results, name, format, group) for name in names]
+    if job.rule == "export_result":  # finished measured slices are kept too
+        folder = layout.export_folder(run.results, *job.wildcards.values())
+        files = [folder / work.name[1:].rpartition(".")[0] for work in folder.glob(f".*.{WRITING_ACTIVITY}")]
         is_writing = any(has_new_files(record_folders(file, WRITING_ACTIVITY), since) for file in files)
-        return is_writing or is_newer(files[0], since)  # finished measured slices are kept
+        return is_writing or any(is_newer(file, since) for file in folder.glob(layout.measured_name("*")))
     return has_new_files(job.work_folders(run.folder), since)
 
 

@@ -124,7 +124,7 @@ class Invocation:
     def is_brief(self) -> bool:
         """Whether the terminal shows stages instead of jobs, as ``quiet: host`` in our profiles asks."""
         settings = self._workflow.output_settings
-        shows_jobs = settings.dryrun or self.prints_commands or settings.verbose
+        shows_jobs = self.prints_commands or settings.verbose
         return Quietness.HOST in (settings.quiet or ()) and not shows_jobs
 
     @property

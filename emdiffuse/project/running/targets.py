@@ -10,7 +10,6 @@ from pathlib import Path
 from emdiffuse.config import layout
 from emdiffuse.project.running.configuration import exit_with_error
 from emdiffuse.project.running.run import WorkflowRun
-from emdiffuse.writers.export_record import export_of
 
 DECLARED_FILES = ("zarr.json", "restored.ome.zarr/zarr.json", "model.json", "best/model.json")
 """The files that stand for a store or a model, as seen from its folder or from the one that holds it."""
@@ -34,10 +33,13 @@ def _relative(path: Path) -> Path:
 def _declared_file(run: WorkflowRun, path: Path) -> str | None:
     """Return the output of a rule that stands for a path, if there is one."""
     files = [path, *(path / name for name in DECLARED_FILES)]
-    for item in run.config.restorations if run.config.export else ():
-        export = export_of(run.config, run.results, item)
-        if path in (export.path, *export.parts):
+    for item in run.config.exported_restorations:
+        folder = layout.delivery_folder(run.results, run.config.datasets[item.dataset].group)
+        name = path.name.removesuffix(
+            layout.EXPORT_EXTENSIONS[run.config.export_format(item.dataset) or "tiff"]
+        )
+        if path.parent == folder and name in (item.file_name, layout.measured_name(item.dataset)):
             files.append(layout.export_marker(run.results, item.dataset, item.label))
-        if path in (export.page, export.table, export.path.parent, export.page.with_stem(layout.INDEX_NAME)):
-            files.append(layout.report(run.results))
+    if path.is_relative_to(layout.delivery_folder(run.results)) and path.suffix in ("", ".html", ".csv"):
+        files.append(layout.report(run.results))
     return next((str(file) for file in files if run.invocation.has_rule_for(file)), None)

@@ -6,7 +6,6 @@ from contextlib import suppress
 from snakemake.logging import logger
 
 from emdiffuse.config import layout
-from emdiffuse.project.delivery import arrange_exports
 from emdiffuse.project.jobs.earlier import EarlierResult
 from emdiffuse.project.jobs.job import Job
 from emdiffuse.project.jobs.judging import Judge
@@ -43,8 +42,6 @@ def put_results_back(run: WorkflowRun, judge: Judge) -> bool:
             result.put_back()
         result.forget()
     run.raw.forget()
-    with suppress(EmdiffuseError):  # the run has already warned of that
-        arrange_exports(run.config, run.results)
     return True
 
 

@@ -149,7 +149,8 @@ def check_volume(volume: Volume, tolerance: float) -> AlignmentQuality:
 def check_alignment(volume: Path, alignment: Alignment, out: Path, quality: Path, figure: Path) -> None:
     """Check a volume, write its quality file and a figure, and hard-link it to `out`.
 
-    Raise `DataError` instead of linking if most slices are far out of alignment.
+    Raise `DataError` instead of linking if most slices are far out of alignment, unless the user has chosen
+    the method `check`, and so wants them left as they are.
     """
     opened = open_volume(volume)
     report = quality_report(opened, check_volume(opened, alignment.tolerance))
@@ -162,7 +163,7 @@ def check_alignment(volume: Path, alignment: Alignment, out: Path, quality: Path
             report["conclusion"] += f" {remark}"
     write_json(quality, report)
     draw_quality(report, figure)
-    if is_unaligned(report):
+    if is_unaligned(report) and alignment.method != "check":
         reason = opened.facts.with_file_names(report["reason"])
         raise DataError(
             f"{volume}: the slices are not aligned: {reason}; set `alignment: {{method: elastic}}` "

@@ -67,6 +67,8 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
         not report["conclusive"] and alignment.notes == [TOO_SMALL_NOTE] and not alignment.unrelated
     )
     remarks = (alignment.drift, report["caveat"]) if is_redundant else (sentence,)
+    if alignment.transforms.moved:  # the report is about the slices after their alignment
+        report["conclusion"] = report["conclusion"].replace("are assumed to be", "are now assumed to be")
     report["conclusion"] = " ".join(filter(None, (report["conclusion"], *remarks)))
     if crop := describe_common_crop(alignment.transforms, bar=stack.bar):
         report["conclusion"] += f" {crop}"

@@ -166,7 +166,7 @@ def prepare_replacement(output: Path, successor: Replacement, keep: Keeper | Non
         loss = loss or _other_kind(output, successor.finished)
     for path in paths:
         is_checked = path == output and not may_overwrite()  # its additions are carried over
-        if reason := loss or (None if is_checked else _foreign_content(path)):
+        if reason := loss or (None if is_checked else foreign_content(path)):
             _set_aside(path, reason, keep)
             if keep:
                 return
@@ -208,11 +208,11 @@ def _damage(output: Path, origin: OutputOrigin) -> str | None:
 
 def keep_if_foreign(path: Path, keep: Keeper | None = None) -> None:
     """Give a file or a folder of ours another name if it holds anything that emdiffuse did not write."""
-    if reason := _foreign_content(path):
+    if reason := foreign_content(path):
         _set_aside(path, reason, keep)
 
 
-def _foreign_content(path: Path) -> str | None:
+def foreign_content(path: Path) -> str | None:
     """Return a clause on what emdiffuse did not write in a file or in a folder of ours, if anything."""
     if not os.path.lexists(path) or (path.is_file() and not path.stat().st_size):
         return None

@@ -128,7 +128,10 @@ def test_cells_become_keys_of_a_dataset(tmp_path, columns, cells, keys):
         ("name|source|z (nm)\na|b|1", "did you mean 'z'"),
         ("name|source|Pixel size [nm]\na|b|1", "did you mean 'voxel_size'"),
         ("name|source|aligment.drift\na|b|keep", "did you mean 'alignment'"),
-        ("name|source|model\na|b|linear", "it belongs under restorations"),
+        ("name|source|denoiser\na|b|mine", "it belongs under restorations"),
+        ("name|source|Align\na|b|false", "call it `alignment`"),
+        ("name|source|factor\na|b|4", "`voxel_size`"),
+        ("name|source|Unit\na|b|Cell Biology", "no unit of length"),
         ("name|source|z|Z\na|b|1|2", "two columns 'z'"),
         ("name|source\na|b|c", "'c' is in a column without a heading"),
         ("name|source\n|b", "line 2 has no name"),
@@ -236,3 +239,17 @@ def test_columns_of_the_user_stay_text_under_their_headings(tmp_path):
     (tmp_path / "a.tsv").write_text("\n".join("\t".join(row) for row in rows))
     dataset = Dataset(**read_sheet(tmp_path / "a.tsv")["a"])
     assert dataset.group == "007" and dataset.notes == dict.fromkeys(own, "[1, <b>]")
+
+
+@pytest.mark.parametrize("entries", [[], [{"dataset": "*", "sampler": {"strength": 1}}], [{"dataset": "a"}]])
+def test_row_states_its_order(entries, tmp_path):
+    (tmp_path / "a.tsv").write_text(
+        "name\tsource\tModel\tStrength\tExport\na\ta.tif\tlinear\t0,5\tmrc\nb\tb.tif\n"
+    )
+    values = {"sheet": str(tmp_path / "a.tsv"), "restorations": entries, "export": "tiff"}
+    config = validate(values, require_raw=False)
+    assert [(item.model, item.sampler.strength) for item in config.restorations_of("a")] == [("linear", 0.5)]
+    assert not any(item.model for item in config.restorations_of("b"))
+    assert (config.export_format("a"), config.export_format("b")) == ("mrc", "tiff")
+    with pytest.raises(ConfigError, match="also set under `restorations`"):
+        validate(values | {"restorations": [{"dataset": "a", "model": "vemdiffuse"}]}, require_raw=False)

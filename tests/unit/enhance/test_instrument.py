@@ -211,3 +211,9 @@ def test_any_factor_gives_cubic_voxels_at_the_right_depth(factor, thickness):
     inner = np.arange(np.ceil(centres[2]), np.floor(centres[-3]), dtype=int)
     assert restored.voxel_size == (4, 4, 4)
     np.testing.assert_allclose((restored - texture).mean((1, 2))[inner], inner, atol=0.1 + 0.05 * factor)
+
+
+@pytest.mark.slow
+def test_displaced_slices_that_are_not_to_be_aligned_are_restored_with_a_warning(displaced):
+    options = ("--model", "linear", "--instrument", "serial-sections", "--no-align")
+    assert "the slices are not aligned" in run("enhance", displaced, *options)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from emdiffuse.config import Config, Dataset, validate
+from emdiffuse.config import Config, Dataset, layout, validate
 from emdiffuse.project.completion import Project, complete_config, stated_survey
 from emdiffuse.project.notices import startup_notices
 from emdiffuse.runtime.errors import ConfigError
@@ -41,7 +41,7 @@ def summary(config):
 def test_expected_models(dataset, restoration, expected):
     config = project(dataset, restorations=[{"dataset": "a", **restoration}])
     assert summary(config) == [("a", *expected)]
-    assert not list(startup_notices(config))
+    assert not list(startup_notices(config, layout.RESULTS))
     assert Project.model_validate(config.as_snapshot()).as_snapshot() == config.as_snapshot()
 
 
@@ -67,7 +67,9 @@ def test_conversion_follows_the_restorations_unless_a_model_learns_from_it():
 @pytest.mark.parametrize("earlier", [{}, {"decide": False}, {"decide": True, "only_if_better": True}])
 def test_listing_a_model_switches_no_step_off(earlier):
     config = project(models=GAPS, restorations=[{"dataset": "a", "model": "gaps", **earlier}], decide=False)
-    assert summary(config) == [("a", "gaps", "gaps", "emdiffuse-n")] and not list(startup_notices(config))
+    assert summary(config) == [("a", "gaps", "gaps", "emdiffuse-n")] and not list(
+        startup_notices(config, layout.RESULTS)
+    )
 
 
 def test_every_specimen_is_restored_but_no_training_data_and_no_truth():
@@ -78,7 +80,9 @@ def test_every_specimen_is_restored_but_no_training_data_and_no_truth():
     restorations = [{"dataset": "a", "model": "own", "truth": "truth"}]
     config = project(others=others | {"scans": {"pairs": "scans"}}, models=models, restorations=restorations)
     assert [item.dataset for item in config.restorations] == ["a", "plain", "both"]
-    assert [notice.split(": ")[1].split(".")[0] for notice in startup_notices(config)] == ["scans"]
+    assert [notice.split(": ")[1].split(".")[0] for notice in startup_notices(config, layout.RESULTS)] == [
+        "scans"
+    ]
 
 
 def denoiser(name="own", pairs=None, **keys):

@@ -1,5 +1,7 @@
-"""The folders that are handed over hold what the configuration lists, and nothing is destroyed for that."""
+"""The folders that are handed over follow from the configuration, and nothing is destroyed for that."""
 
+import os
+import random
 import shutil
 from pathlib import Path
 
@@ -7,21 +9,22 @@ import direct_project
 import numpy as np
 import pytest
 import tifffile
-from direct_project import ACQUIRED, REGISTERED, RESTORED, configured, deliver
+from direct_project import ACQUIRED, REGISTERED, RESTORED, configured, deliver, run_exports
+from reporting import embedded_pictures
 
 from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
-from emdiffuse.evaluation.report.write import write_report
-from emdiffuse.project.delivery import arrange_exports
-from emdiffuse.project.jobs.findings import lost_export
+from emdiffuse.project.notices import startup_notices
 from emdiffuse.project.running.data.cleaning import StoreCleaner, format_cleaning_plan
 from emdiffuse.writers.export import export_volume
+from emdiffuse.writers.export_record import read_export
 
 pytestmark = pytest.mark.usefixtures("finished_project")
 
 EXPORTED = layout.delivery_folder(RESULTS)
 WITHDRAWN = layout.withdrawn_folder(RESULTS)
 MARKER = layout.export_marker(RESULTS, "a", "m")
+FILES = {"index.html", "a-m.html", "a-m.tif", "measured-a.tif", "measured-a.csv"}
 
 
 def in_group(group, format="tiff", **keys):
@@ -34,8 +37,9 @@ def without_the_specimen():
 
 
 def hand_over(config):
-    deliver(config)
-    write_report(config, RESULTS, Path("experiments"), layout.report(RESULTS))
+    """Do what a run does after the restoration."""
+    run_exports(config, with_report=True)
+    return direct_project.build_folders(config)
 
 
 def contents(folder):
@@ -43,10 +47,17 @@ def contents(folder):
     return {file.relative_to(folder).as_posix(): file.read_bytes() for file in files}
 
 
+def retouch(file):
+    with tifffile.TiffFile(file) as tiff:
+        offset = tiff.pages.first.dataoffsets[0]
+    np.memmap(file, mode="r+")[offset] += 1
+    return file.read_bytes()
+
+
 def test_folder_holds_the_files_and_links_to_them():
     hand_over(in_group("AG Müller", notes={"Genotype": "<i>wt</i>"}))
     files = contents(EXPORTED / "AG Müller")
-    assert files.keys() == {"index.html", "a-m.html", "a-m.tif", "measured-a.tif", "measured-a.csv"}
+    assert files.keys() == FILES
     for page in (files["index.html"].decode(), files["a-m.html"].decode()):
         assert all(f'href="{name}"' in page for name in ("a-m.tif", "measured-a.tif", "measured-a.csv"))
         assert "&lt;i&gt;wt" in page and "is an estimate" in page
@@ -54,57 +65,161 @@ def test_folder_holds_the_files_and_links_to_them():
     assert not [name for name, content in files.items() if b"results/" in content or b"stack/" in content]
 
 
+def test_page_shows_a_new_slice_between_its_measured_neighbours():
+    hand_over(in_group("meier"))
+    section = (EXPORTED / "meier/a-m.html").read_text().partition("A new slice")[2].partition("<h2>")[0]
+    before, new, after = (picture.astype(float) for picture in embedded_pictures(section))
+    assert np.abs(before - after).mean() > 5 > np.abs((before + after) / 2 - new).mean()  # it is interpolated
+
+
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
+def test_after_any_history_the_folders_are_those_of_a_new_project(seed, monkeypatch):
+    def killed(*paths, **options):
+        raise KeyboardInterrupt
+
+    dice = random.Random(seed)
+    shutil.copytree(Path(), fresh := Path("fresh"), ignore=shutil.ignore_patterns("fresh"))
+    for _ in range(5):
+        notes = {"order": str(dice.randrange(3))}
+        config = in_group(dice.choice(["meier", "rossi", None]), dice.choice(["tiff", "mrc"]), notes=notes)
+        match dice.choice(["run", "close", "kill", "forget"]):
+            case "run":
+                hand_over(config)
+            case "close":
+                hand_over(without_the_specimen())
+            case "forget":
+                layout.delivery_record(RESULTS).unlink(missing_ok=True)
+            case "kill":
+                run_exports(config, with_report=True)
+                with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+                    patch.setattr(os, "rmdir", killed)  # before the record is complete
+                    direct_project.build_folders(config)
+                    killed()
+    hand_over(config)
+    files = contents(EXPORTED)
+    monkeypatch.chdir(fresh)
+    hand_over(config)
+    assert files == contents(EXPORTED)
+
+
 def test_files_follow_their_specimen_and_those_of_the_user_stay():
     hand_over(in_group("meier"))
     before = contents(EXPORTED / "meier")
     (EXPORTED / "meier/letter.txt").write_text("Dear colleagues")
     export_volume(RESTORED, EXPORTED / "meier/a-m-small.tif", bits=8)
-    arrange_exports(in_group("rossi"), RESULTS)
+    (EXPORTED / "rossi").mkdir()
+    (EXPORTED / "rossi/a-m.tif").write_text("my own file of that name")
+    hand_over(in_group("rossi"))
     assert contents(EXPORTED / "meier").keys() == {"letter.txt", "a-m-small.tif"}
-    assert contents(EXPORTED / "rossi") == {name: before[name] for name in before if name != "index.html"}
-    assert lost_export(MARKER) is None and not arrange_exports(in_group("rossi"), RESULTS)
+    after = contents(EXPORTED / "rossi")
+    assert after.pop("a-m-earlier-1.tif") == b"my own file of that name" and after.keys() == FILES
+    assert after["a-m.tif"] == before["a-m.tif"] and not contents(WITHDRAWN)
 
 
-@pytest.mark.parametrize("change", [without_the_specimen, lambda: in_group("meier", "mrc"), configured])
+def test_edited_export_stays_until_it_is_not_wanted_and_never_reaches_another_group():
+    hand_over(in_group("meier"))
+    original = (EXPORTED / "meier/a-m.tif").read_bytes()
+    edited = retouch(EXPORTED / "meier/a-m.tif")
+    hand_over(in_group("meier", notes={"order": "7"}))
+    assert (EXPORTED / "meier/a-m.tif").read_bytes() == edited
+    hand_over(in_group("rossi"))
+    assert (EXPORTED / "rossi/a-m.tif").read_bytes() == original
+    assert contents(WITHDRAWN) == {"a-m.tif": edited} and not (EXPORTED / "meier").exists()
+
+
+@pytest.mark.parametrize("keeps_our_text", [True, False])
+def test_edited_page_stays_until_it_is_outdated(keeps_our_text):
+    hand_over(in_group("meier"))
+    page = EXPORTED / "meier/a-m.html"
+    page.write_text(edited := keeps_our_text * page.read_text() + "<p>Imaged by Kim.</p>")
+    hand_over(in_group("meier"))
+    assert page.read_text() == edited
+    hand_over(in_group("meier", notes={"Genotype": "mutant"}))
+    assert "mutant" in page.read_text() and (WITHDRAWN / page.name).read_text() == edited
+
+
+@pytest.mark.parametrize("change", [without_the_specimen, configured])
 def test_unlisted_export_is_withdrawn_and_returns(change):
     hand_over(in_group("meier"))
-    (EXPORTED / "meier/a-m.tif").write_bytes(b"edited")
     before = contents(EXPORTED / "meier")
-    arrange_exports(change(), RESULTS)
-    assert not contents(EXPORTED) and contents(WITHDRAWN) == before
-    arrange_exports(in_group("meier"), RESULTS)
-    assert contents(EXPORTED / "meier") | contents(WITHDRAWN) == before
-    assert contents(WITHDRAWN).keys() == {"index.html"}
+    direct_project.build_folders(change())
+    assert not contents(EXPORTED) and contents(WITHDRAWN).keys() == FILES - {"index.html"}
+    hand_over(in_group("meier"))
+    assert contents(EXPORTED / "meier") == before and not list(WITHDRAWN.glob("*.tif"))
 
 
-def test_measured_slices_stay_for_the_remaining_variant():
-    config = in_group(None)
-    export = deliver(config)
-    other = layout.export_marker(RESULTS, "a", "gentle")
-    other.parent.mkdir()
-    export._replace(path=shutil.copy(export.path, EXPORTED / "a-gentle.tif")).write(other)
-    arrange_exports(config, RESULTS)
-    assert contents(EXPORTED).keys() == {"a-m.tif", "measured-a.tif"}
-    assert contents(WITHDRAWN).keys() == {"a-gentle.tif"}
+@pytest.mark.parametrize("has_old_files", [True, False])
+@pytest.mark.parametrize("group", ["meier", "rossi"])
+def test_result_of_another_source_is_not_delivered(group, has_old_files):
+    hand_over(in_group("meier"))
+    if not has_old_files:
+        shutil.rmtree("stack")
+    config = in_group(group, source="another order")
+    direct_project.build_folders(config)
+    assert contents(EXPORTED).keys() == {f"{group}/index.html"}
+    assert "Missing: a-m" in (EXPORTED / group / "index.html").read_text()
+    assert "there is no 'another order'" in direct_project.raw(source="another order").refusal
 
 
-def test_exports_are_recognised_without_their_record():
-    export = deliver(in_group(None))
-    shutil.copy(export.path, EXPORTED / "a-m-earlier-1.tif")
-    MARKER.unlink()
-    assert arrange_exports(in_group(None), RESULTS) == [WITHDRAWN / "a-m-earlier-1.tif"]
-    arrange_exports(without_the_specimen(), RESULTS)
-    assert not contents(EXPORTED) and len(contents(WITHDRAWN)) == 3
+def test_result_of_archived_files_is_delivered():
+    hand_over(in_group("meier"))
+    shutil.rmtree("stack")
+    hand_over(in_group("rossi"))
+    assert contents(EXPORTED / "rossi").keys() == FILES
+
+
+def test_result_from_before_an_unfinished_change_stays_but_goes_nowhere():
+    hand_over(in_group("meier"))
+    direct_project.build_folders(in_group("meier", crop={"x": [0, 16]}))
+    assert contents(EXPORTED / "meier").keys() == FILES
+    assert "latest version is missing" in (EXPORTED / "meier/index.html").read_text()
+    direct_project.build_folders(in_group("rossi", crop={"x": [0, 16]}))
+    assert contents(EXPORTED).keys() == {"rossi/index.html"}
+
+
+def test_protected_folder_is_an_error_only_if_it_must_change(monkeypatch):
+    hand_over(in_group("meier"))
+    before = contents(EXPORTED / "meier")
+    access = os.access  # permissions do not bind root
+    monkeypatch.setattr(os, "access", lambda path, *mode: Path(path).name != "meier" and access(path, *mode))
+    assert not hand_over(in_group("meier"))
+    assert not hand_over(without_the_specimen())
+    assert "write-protected" in hand_over(in_group("rossi"))[0]
+    assert contents(EXPORTED / "meier") == before and contents(EXPORTED / "rossi").keys() == FILES
+
+
+def test_export_of_an_earlier_release_is_taken_over_untouched():
+    deliver(in_group("meier")).write(MARKER)
+    shutil.rmtree(layout.export_folder(RESULTS, "a", "m"))
+    layout.delivery_record(RESULTS).unlink()
+    before = (EXPORTED / "meier/a-m.tif").stat()
+    hand_over(in_group("meier"))
+    assert read_export(MARKER).path.parent == layout.export_folder(RESULTS, "a", "m")
+    hand_over(in_group("rossi"))
+    assert os.path.samestat((EXPORTED / "rossi/a-m.tif").stat(), before) and not (EXPORTED / "meier").exists()
+
+
+def test_columns_are_named_until_they_are_published():
+    config = in_group("meier", notes={"invoice": "unpaid"})
+    assert "'invoice'" in "".join(startup_notices(config, RESULTS))
+    hand_over(config)
+    assert not list(startup_notices(config, RESULTS))
+
+
+def cleaner_of(config):
+    cleaner = StoreCleaner(config, Path())
+    cleaner.withdraw_exports()
+    return cleaner
 
 
 def test_cleaning_offers_a_removed_order_and_frees_its_name():
-    export = deliver(in_group("meier"))
-    cleaner = StoreCleaner(without_the_specimen(), Path())
+    deliver(in_group("meier"))
+    cleaner = cleaner_of(without_the_specimen())
     offered = [store.path for store in cleaner.stores() if not store.kept]
-    assert set(offered) == {ACQUIRED, REGISTERED, RESTORED, *export.files}
+    assert {ACQUIRED, REGISTERED, RESTORED} <= set(offered)
     assert "kB) are no longer listed" in format_cleaning_plan(cleaner.stores())
     cleaner.delete(offered)
-    assert not any(path.exists() for path in offered) and not contents(EXPORTED)
+    assert not list(RESULTS.rglob("*.tif")) and not RESTORED.exists()
 
     shutil.rmtree("stack")
     direct_project.save(20, 21, 22)
@@ -112,25 +227,42 @@ def test_cleaning_offers_a_removed_order_and_frees_its_name():
     assert len(direct_project.measured_slices()) == 3
 
 
+@pytest.mark.parametrize("has_raw_data", [True, False])
+def test_closing_an_order_leaves_nothing_but_the_files_of_the_user(has_raw_data):
+    hand_over(in_group("meier"))
+    note = RESTORED.with_name("notes.txt")
+    note.write_text("mine")
+    if not has_raw_data:
+        shutil.rmtree("stack")
+    assert not cleaner_of(in_group("meier")).closed_orders()
+    cleaner = cleaner_of(without_the_specimen())
+    stores = cleaner.closed_orders()
+    assert ("last copies" in format_cleaning_plan(stores)) != has_raw_data
+    cleaner.close_orders([store.path for store in stores if not store.kept])
+    left = {name for name in contents(RESULTS) if "import_weights" not in name and name != ".delivered.json"}
+    assert left == {note.relative_to(RESULTS).as_posix()}
+
+
 def test_cleaning_keeps_what_users_have_added_or_could_not_make_again():
     export = deliver(in_group("meier"))
     direct_project.add_labels()
-    with tifffile.TiffFile(export.path) as file:
-        offset = file.pages.first.dataoffsets[0]
-    np.memmap(export.path, mode="r+")[offset] += 1
-    kept = {store.path for store in StoreCleaner(without_the_specimen(), Path()).stores() if store.kept}
-    assert kept == {RESTORED, export.path}
+    retouch(export.path)
+    kept = {store.path for store in cleaner_of(without_the_specimen()).stores() if store.kept}
+    assert {RESTORED, WITHDRAWN / "a-m.tif"} <= kept and ACQUIRED not in kept
+    assert {RESTORED, WITHDRAWN / "a-m.tif"} <= {
+        store.path for store in cleaner_of(without_the_specimen()).closed_orders() if store.kept
+    }
     direct_project.file_of(4).unlink()
-    stores = StoreCleaner(without_the_specimen(), Path()).stores()
+    stores = cleaner_of(without_the_specimen()).stores()
     assert all(store.kept for store in stores) and "kB are no longer in" in format_cleaning_plan(stores)
 
 
 def test_cleaning_tells_a_new_scan_under_an_old_name_from_a_file_that_was_only_touched():
     deliver(in_group("meier"))
     direct_project.save(4)
-    assert not any(store.kept for store in StoreCleaner(without_the_specimen(), Path()).stores())
+    assert not any(store.kept for store in cleaner_of(without_the_specimen()).stores())
     tifffile.imwrite(direct_project.file_of(4), direct_project.scan(20))
-    assert all(store.kept for store in StoreCleaner(without_the_specimen(), Path()).stores())
+    assert all(store.kept for store in cleaner_of(without_the_specimen()).stores())
 
 
 def test_cleaning_keeps_the_export_of_an_earlier_scan():
@@ -138,8 +270,8 @@ def test_cleaning_keeps_the_export_of_an_earlier_scan():
     tifffile.imwrite(direct_project.file_of(4), direct_project.scan(20))
     direct_project.run()
     deliver(in_group("meier"))
-    kept = [store.path for store in StoreCleaner(without_the_specimen(), Path()).stores() if store.kept]
-    assert kept == [WITHDRAWN / earlier.name]
+    kept = [store.path for store in cleaner_of(without_the_specimen()).stores() if store.kept]
+    assert WITHDRAWN / earlier.name in kept and all("-earlier-" in path.name for path in kept)
 
 
 def test_cleaning_offers_the_exports_in_an_earlier_format():

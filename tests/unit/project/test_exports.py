@@ -14,12 +14,12 @@ from direct_project import RESTORED
 import emdiffuse
 from emdiffuse.config import layout, validate
 from emdiffuse.project.completion import complete_config
-from emdiffuse.project.export_stamps import existing_exports, export_stamp
 from emdiffuse.project.exports import export_result
-from emdiffuse.project.jobs.findings import lost_export
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.provenance import digest
+from emdiffuse.writers.export_record import read_export
+from emdiffuse.writers.export_stamps import existing_exports, export_stamp
 
 pytestmark = pytest.mark.usefixtures("finished_project")
 
@@ -30,7 +30,7 @@ def test_export_has_the_voxels_and_is_replaced_in_a_moved_project(format, tmp_pa
     job = (RESTORED, out, format, Path("done"))
     export_result(*job)
     Path.cwd().rename(tmp_path / "moved")
-    assert lost_export(Path("done")) is None
+    assert read_export(Path("done")).loss() is None
     export_result(*job)
     exported = emdiffuse.open(out)
     np.testing.assert_array_equal(exported[:], emdiffuse.open(RESTORED)[:])
@@ -41,9 +41,9 @@ def test_export_is_recorded_and_its_loss_is_noticed():
     out = layout.exported_path(layout.RESULTS, "a-m", "tiff")
     marker = Path("done")
     export_result(RESTORED, out, "tiff", marker)
-    assert lost_export(marker) is None
+    assert read_export(marker).loss() is None
     out.unlink()
-    assert lost_export(marker) == f"{out} was deleted"
+    assert read_export(marker).loss() == f"{out} was deleted"
 
 
 @pytest.mark.parametrize("format", ["mrc", pytest.param("tiff-slices", marks=pytest.mark.exhaustive)])

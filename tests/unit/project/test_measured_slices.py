@@ -19,6 +19,7 @@ from emdiffuse.stores.array import Array
 from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix
 
 SLICES = range(3, 9)
+EXPORT_FOLDER = layout.export_folder(layout.RESULTS, "a", "m")
 
 
 @pytest.fixture
@@ -86,7 +87,7 @@ def test_slices_are_aligned_alike_whichever_copy_is_left(empty_project):
             path.rename(f"hidden{number}")
         measured = delivered(**keys).measured
         np.testing.assert_array_equal(read(measured)[0], aligned)
-        measured.unlink()
+        shutil.rmtree(EXPORT_FOLDER)
         for number, path in enumerate(hidden):
             Path(f"hidden{number}").rename(path)
 
@@ -120,6 +121,15 @@ def test_without_raw_data_an_earlier_file_stays_but_no_corrected_copy_is_called_
     measured = delivered(repair="brightness").measured
     shutil.rmtree("stack")
     assert delivered(repair="brightness").measured == measured
-    measured.unlink()
+    shutil.rmtree(EXPORT_FOLDER)
     export = delivered(repair="brightness")
     assert export.measured is None and export.path.exists() and "bring the raw data back" in caplog.text
+
+
+def test_slices_that_were_freed_of_stripes_are_delivered_with_them(empty_project):
+    raw = simulated.tissue()[SLICES, :64, :64] // 2 + np.random.default_rng(0).integers(0, 90, 64, np.uint8)
+    for z, image in zip(SLICES, raw, strict=True):
+        tifffile.imwrite(file_of(z), image)
+    direct_project.run(repair="stripes")
+    assert not np.array_equal(Array(REGISTERED / "0")[:, :, :], raw)
+    np.testing.assert_array_equal(read(delivered(repair="stripes").measured)[0], raw)

@@ -79,8 +79,7 @@ class Scheduling:
 
     def _export_cores(self) -> int:
         """Return the cores of a long export. On one machine, Snakemake lowers them to those that it has."""
-        format = self.run.config.export
-        if not (format and VolumeFormat(format).is_written_in_bands):
+        if not any(VolumeFormat(format).is_written_in_bands for format in self.run.config.export_formats):
             return DEFAULT_CORES
         if not self.invocation.submits:
             return workload.MAX_EXPORT_THREADS

@@ -24,14 +24,14 @@ from emdiffuse.evaluation.report.excerpts import copy_store_metadata
 from emdiffuse.evaluation.report.portraits import load_or_make_portrait, stack_datasets
 from emdiffuse.evaluation.report.write import keep_excerpts
 from emdiffuse.project.completion import Project
-from emdiffuse.project.delivery import arrange_exports
+from emdiffuse.project.delivery import hand_over
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.data.remains import remains_of_changes
 from emdiffuse.project.running.data.remaking import StoreDependencies
 from emdiffuse.project.running.data.unlisted import (
-    forget_dataset,
+    ClosedOrders,
     raw_data_loss,
     shows_other_data,
     unlisted_exports,
@@ -49,11 +49,13 @@ from emdiffuse.runtime.progress import progress
 TRASH_PREFIX = ".deleted-"
 """A store is renamed with this prefix before it is deleted, so that a partial store is never found."""
 
-Kind = Literal["intermediate", "unlisted", "remains"]
+Kind = Literal["intermediate", "unlisted", "remains", "closed", "last"]
 HEADINGS: dict[Kind, str] = {
     "intermediate": "These stores will be deleted; they are made again if later work needs them:",
     "unlisted": "These results and stores ({total}) are no longer listed, and will be deleted:",
     "remains": "These remains of changes ({total}) will be deleted; undoing one then repeats its work:",
+    "closed": "These orders ({total}) have left the configuration, and will go with all their records:",
+    "last": "These last copies ({total}), whose raw data are gone or changed, will be deleted for good:",
 }
 
 
@@ -149,18 +151,41 @@ class StoreCleaner:
                 raise StoreError(f"nothing was deleted, because of a change to {store}: {reason}", store)
             if not (store in unlisted or store in self._remains or store.name.startswith(TRASH_PREFIX)):
                 _require_deletable(store, remaking)
-        names = {name for name in self._stored_datasets() if name not in self.config.datasets}
-        for store in progress(stores, len(stores), "deleting", "store"):
-            remove(store.rename(store.with_name(f"{TRASH_PREFIX}{uuid.uuid4().hex}")))
-        arrange_exports(self.config, self.results)
-        for name in names:
-            forget_dataset(self.results, name)
+        self._remove(stores, ClosedOrders(self.config, self.results))
 
-    def _stored_datasets(self) -> Iterator[str]:
-        """Yield the names of the datasets that have a converted store or a result."""
-        yield from (store.parents[1].name for store in unlisted_results(self.config, self.results))
-        converted = self.results.glob(layout.acquired_store(Path(), "[!.]*").as_posix())
-        yield from (store.name.removesuffix(".ome.zarr") for store in converted)
+    def withdraw_exports(self) -> None:
+        """Take what is no longer listed out of the folders that are handed over, as a run would."""
+        if unlisted_results(self.config, self.results):
+            hand_over(self._judge)
+
+    def closed_orders(self) -> list[IntermediateStore]:
+        """Return all data of the datasets that are no longer listed, even if their raw files are gone."""
+        orders = ClosedOrders(self.config, self.results)
+        stores = []
+        for path in orders.data():
+            is_store = path.is_dir() and path.parent.name != "exported" and "withdrawn" not in path.parts
+            is_last = is_store and path.name.endswith(".ome.zarr") and raw_data_loss(path, self.results)
+            is_record = (
+                path.name.startswith(".")
+                or path.name in ("page.json", "exported.done")
+                or path.suffix == ".npz"
+            )
+            reason = None if is_record else _irreplaceable_content(path)
+            if path.resolve() in self._named_inputs:
+                reason = "the configuration names it as raw data or as a mask"
+            stores.append(IntermediateStore(path, reason, "last" if is_last else "closed"))
+        return stores
+
+    def close_orders(self, paths: Sequence[Path]) -> None:
+        """Delete some of the `closed_orders`, unless they have changed while the user was asked."""
+        deletable = {store.path for store in self.closed_orders() if not store.kept}
+        self._remove([path for path in paths if path in deletable], ClosedOrders(self.config, self.results))
+
+    def _remove(self, paths: Sequence[Path], orders: ClosedOrders) -> None:
+        """Delete some paths, and the records of the datasets that then have no store, to free their names."""
+        for path in progress(paths, len(paths), "deleting", "store"):
+            remove(path.rename(path.with_name(f"{TRASH_PREFIX}{uuid.uuid4().hex}")))
+        orders.forget()
 
     def _existing_stores(self) -> list[Path]:
         acquired = layout.acquired_store(self.results, "*").parent
@@ -171,7 +196,13 @@ class StoreCleaner:
         for folder in (acquired, registered, *pair_folders, patches):
             pattern = "[!.]*.zarr" if folder == patches else "[!.]*.ome.zarr"
             paths += sorted([*folder.glob(pattern), *folder.glob(f"{TRASH_PREFIX}*")])
-        for folders in ("restored/*/*", "withdrawn", "withdrawn/*", "exported", "exported/*", "exported/*/*"):
+        for folders in (
+            "restored/*/*",
+            "restored/*/*/exported",
+            "restored/*/*/exported/*",
+            "withdrawn",
+            "withdrawn/*",
+        ):
             paths += sorted(self.results.glob(f"{folders}/{TRASH_PREFIX}*"))
         for folders in ("", "*/", "*/*/"):
             paths += sorted(layout.earlier_results(self.results).glob(f"{folders}{TRASH_PREFIX}*"))
@@ -275,7 +306,8 @@ def format_cleaning_plan(stores: Sequence[IntermediateStore]) -> str:
         part = {store.path: size for store, size in sizes.items() if store.kind == kind}
         if part:
             lines.append(heading.format(total=_format_size(sum(part.values()))))
-        lines += [f"{_format_size(size):>8}  {path}" for path, size in part.items()]
+        shown = (path for path in part if kind != "closed" or path.is_dir() or "withdrawn" in path.parts)
+        lines += [f"{_format_size(part[path]):>8}  {path}" for path in shown]
     lines.append(
         f"This frees {_format_size(sum(sizes.values()))}. Raw data, models and listed results are kept."
     )

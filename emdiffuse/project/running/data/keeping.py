@@ -79,7 +79,13 @@ class RawData:
     def change(self, name: str) -> str | None:
         """Return how the raw files differ from those of the last conversion, if they may be converted."""
         raw = self[name]
+        if raw.is_elsewhere:
+            return "its source changed"
         return None if raw.refusal else raw.change()
+
+    def is_source_of(self, name: str, export: Path) -> bool:
+        """Return whether an export was made from the present raw data of a dataset, or from its lost ones."""
+        return not self.change(name) and self[name].has_made(export)
 
     def is_as_converted(self, name: str, copy_of: Callable[[Path], Path]) -> bool:
         """Return whether the raw files are those of an earlier conversion, whose files are kept as copies."""

@@ -27,8 +27,7 @@ from emdiffuse.acquisition.conversion.provenance import (
 )
 from emdiffuse.acquisition.conversion.remote import keep_recorded_checksum, remote_change
 from emdiffuse.config import Config, Dataset, layout
-from emdiffuse.config.sources import MARKER_FILES, is_pattern, parse_source, source_files
-from emdiffuse.project.export_stamps import existing_exports, export_stamp
+from emdiffuse.config.sources import MARKER_FILES, is_pattern, names_file, parse_source, source_files
 from emdiffuse.project.running.data.losses import MAX_HASHED_BYTES, lost_files, sha256_of
 from emdiffuse.project.running.earlier_runs import without_permissions
 from emdiffuse.readers.arrivals import (
@@ -58,6 +57,8 @@ from emdiffuse.stores.provenance import (
     read_raw_metadata,
     recorded_sources,
 )
+from emdiffuse.writers.export_stamps import existing_exports, export_stamp
+from emdiffuse.writers.stamps import is_made_from_content
 
 if TYPE_CHECKING:
     from emdiffuse.readers.base import Source
@@ -165,6 +166,22 @@ class RawInput:
     @cached_property
     def _recorded_names(self) -> set[str]:
         return {self._name_of(Path(source.path)) for source in self._sources}
+
+    @cached_property
+    def is_elsewhere(self) -> bool:
+        """Whether the configuration names another place than that of the last conversion, without its files.
+
+        The name of the dataset may then stand for another specimen, for which nothing can stand in.
+        """
+        if self.is_remote or not (self._sources and self.loss):
+            return False
+        known = [source.path for source in self._sources] + [*json_or_empty(self._receipt).get("entries", ())]
+        return not any(names_file(self.location, Path(path)) for path in known)
+
+    def has_made(self, export: Path) -> bool:
+        """Return whether an export was made from the raw files of the last conversion."""
+        checksums = [source.sha256 for source in recorded_sources(self.record)] if self.record else []
+        return is_made_from_content(Manifest(export).history, checksums)
 
     def _name_of(self, file: Path) -> str:
         """Return what identifies a file: its name, or its path where names repeat, as in pairs and scans."""
@@ -293,6 +310,8 @@ class RawInput:
         """Why the data must not be converted again, and the remedy; None if they may."""
         if self.loss is None or self._is_confirmed() or self.archived:
             return None
+        if self.missing and self.is_elsewhere:
+            return f"datasets.{self.name}: there is no '{self.location}'; check the path"
         remedy = f"bring back '{self.location}' as it was"
         if self._replaced:
             remedy += " and number any new slices after its last one"
@@ -313,7 +332,7 @@ class RawInput:
     def can_continue(self) -> bool:
         """Return whether the converted store exists, and has the settings of the configuration."""
         recorded = self._conversion_provenance()
-        return recorded is not None and self.has_settings_of(recorded)
+        return recorded is not None and self.has_settings_of(recorded) and not self.is_elsewhere
 
     def has_settings_of(self, recorded: Provenance) -> bool:
         """Return whether a conversion had the present settings, as far as that shows without the files."""

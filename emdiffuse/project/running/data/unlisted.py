@@ -1,19 +1,36 @@
-"""The results and the datasets that the configuration no longer lists, such as a past order."""
+"""The results and the datasets that the configuration no longer lists, such as those of a closed order."""
 
+import re
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from glob import escape
 from pathlib import Path
 
 from emdiffuse.config import Config, layout
-from emdiffuse.project.export_stamps import MEASURED_LABEL, exported_result
 from emdiffuse.project.jobs.receipts import receipt_file
 from emdiffuse.project.running.data.raw_inputs import first_changed_source
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.stores.provenance import recorded_sources
-from emdiffuse.writers.export_record import read_export
+from emdiffuse.writers.export_record import export_of, read_export
+from emdiffuse.writers.export_stamps import MEASURED_LABEL, exported_result
 from emdiffuse.writers.stamps import is_made_from_content
+
+DATA_FOLDERS = (
+    "acquired",
+    "registered",
+    "restored",
+    "withdrawn",
+    "checks",
+    "evaluation",
+    "calibration",
+    "slices",
+)
+"""The folders of the results that are named after datasets, and to which users may have added something."""
+MODEL_RULES = ("patches", "train", "import_weights", "short_jobs")
+"""The rules whose records are not named after datasets."""
 
 
 def unlisted_results(config: Config, results: Path) -> list[Path]:
@@ -26,10 +43,10 @@ def unlisted_exports(store: Path, config: Config) -> list[Path]:
     """Return the exports of a result and of its measured slices that are no longer to be handed over."""
     results = store.parents[3]
     dataset, label, _ = store.parts[-3:]
-    listed = [item.label for item in config.restorations_of(dataset)]
-    files = set()
-    if label not in listed and (export := read_export(layout.export_marker(results, dataset, label))):
-        files = set(export.files) - {export.measured if listed else None}
+    items = (item for item in config.restorations_of(dataset) if item.label == label)
+    is_wanted = any(export_of(config, results, item) for item in items)
+    export = None if is_wanted else read_export(layout.export_marker(results, dataset, label))
+    files = set(export.files if export else ())
 
     subjects = (store, layout.restored_store(results, dataset, MEASURED_LABEL))
     for path in layout.withdrawn_folder(results).glob(f"*{escape(dataset)}*"):
@@ -54,18 +71,82 @@ def shows_other_data(export: Path, store: Path) -> bool:
     return not is_made_from_content(Manifest(export).history, checksums)
 
 
-def forget_dataset(results: Path, dataset: str) -> None:
-    """Remove the records of a dataset whose stores are all deleted, so that a new one can have its name."""
-    stores = [layout.acquired_store(results, dataset), layout.registered_store(results, dataset)]
-    restored = layout.restored_store(results, dataset, "*").parents[1]
-    if any(store.exists() for store in stores) or any(restored.glob("*/*.zarr")):
-        return
-    records = [layout.metadata_copy(results, store) for store in stores]
-    records += [layout.portrait(results, dataset), layout.excerpt(results, dataset, "*").parent]
-    records += [receipt_file(results, f"{rule}/{dataset}") for rule in ("acquire", "register")]
-    records += [
-        layout.raw_receipt(results, dataset),
-        *results.glob(layout.plan(Path(), escape(dataset), "*").as_posix()),
-    ]
-    for record in records:
-        remove(record)
+class ClosedOrders:
+    """Finds what is left of the datasets that a configuration no longer lists: their `names`."""
+
+    def __init__(self, config: Config, results: Path) -> None:
+        self.results = results
+        self._listed = {
+            *config.datasets,
+            *filter(None, (entry.part_of for entry in config.datasets.values())),
+        }
+        stored = {path.name for path in results.glob("restored/[!.]*/")}
+        stored |= {path.name.removesuffix(".ome.zarr") for path in results.glob("acquired/[!.]*.ome.zarr")}
+        self.names = {name for name in stored - config.datasets.keys() if "-earlier-" not in name}
+
+    def data(self) -> Iterator[Path]:
+        """Yield their stores, exports, figures and tables, and whatever users have put among these."""
+        folders = {name.partition("#")[0] for name in self.names} - self._listed  # of unlike images
+        for folder in DATA_FOLDERS:
+            names = self.names | folders if folder == "withdrawn" else self.names - self._listed
+            for path in self._named_after(names, self.results / folder):
+                yield from _outputs_in(path)
+        for name in self.names & self._listed:  # a folder of images that has since been split
+            yield from _outputs_in(self.results / "restored" / name)
+        yield from self.results.glob(f"withdrawn/{layout.INDEX_NAME}*.html")  # as 0.9.0 left them
+        report = layout.report(self.results)
+        shown = {entry["dataset"] for entry in json_or_empty(report.with_suffix(".json")).get("results", ())}
+        if shown & self.names:
+            yield from filter(Path.exists, map(report.with_suffix, (".html", ".csv", ".json")))
+
+    def forget(self) -> None:
+        """Remove the records, the logs and the empty folders of those whose stores are all deleted."""
+        names = {name for name in self.names if not self._has_stores(name)}
+        for name in names:
+            for record in self.results.glob(layout.plan(Path(), escape(name), "*").as_posix()):
+                remove(record)
+        for record in self._records(names - self._listed):
+            remove(record)
+        for folder in DATA_FOLDERS:
+            for path in self._named_after(
+                names | {name.partition("#")[0] for name in names}, self.results / folder
+            ):
+                for directory, _, _ in path.walk(top_down=False) if not Manifest(path).is_ours else ():
+                    with suppress(OSError):
+                        directory.rmdir()
+
+    def _has_stores(self, name: str) -> bool:
+        stores = (layout.acquired_store(self.results, name), layout.registered_store(self.results, name))
+        return any(map(Path.exists, stores)) or any((self.results / "restored" / name).glob("*/*.zarr"))
+
+    def _records(self, names: Collection[str]) -> Iterator[Path]:
+        results = self.results
+        parents = (results / "excerpts", layout.receipts(results), layout.benchmarks(results))
+        for parent in (*parents, layout.earlier_results(results), results.parent / "logs"):
+            for folder in parent.glob("*/"):
+                yield from self._named_after(names, folder) if folder.name not in MODEL_RULES else ()
+        yield from self._named_after(names, layout.raw_receipt(results, "*").parent)
+        receipt = receipt_file(results, "report")
+        if any(f"register/{name}" in json_or_empty(receipt).get("inputs", ()) for name in names):
+            yield from (receipt, layout.earlier_results(results) / "report")
+
+    def _named_after(self, names: Collection[str], folder: Path) -> Iterator[Path]:
+        """Yield the entries of a folder whose names begin with one of some names, and with no longer one."""
+        for path in sorted(folder.glob("*")):
+            name = re.sub(rf"^(\.|{layout.MEASURED_PREFIX}|{layout.UNCERTAINTY_PREFIX})", "", path.name)
+            texts = (path.name, name) if folder.name == "withdrawn" or path.name[0] == "." else (path.name,)
+            starts = (text[: end.start()] for text in texts for end in re.finditer(r"-|\.(?!\d)|$", text))
+            known = (
+                start for start in starts if start in self._listed or start in self.names or start in names
+            )
+            if max(known, key=len, default=None) in names:
+                yield path
+
+
+def _outputs_in(path: Path) -> Iterator[Path]:
+    """Yield the stores and the files at or below a path."""
+    if path.is_dir(follow_symlinks=False) and not (Manifest(path).is_ours or path.suffix == ".zarr"):
+        for entry in sorted(path.iterdir()):
+            yield from _outputs_in(entry)
+    else:
+        yield path

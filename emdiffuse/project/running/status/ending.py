@@ -15,13 +15,12 @@ from emdiffuse.evaluation.provenance import has_current_check
 from emdiffuse.evaluation.report.captions import model_name
 from emdiffuse.evaluation.result_warnings import result_warnings, warning_lines
 from emdiffuse.project.running.data.unlisted import unlisted_results
-from emdiffuse.project.running.status.jobs import ScheduledJob, undecided
+from emdiffuse.project.running.status.jobs import SILENT_END_PHRASE, ScheduledJob, undecided
 from emdiffuse.runtime.errors import escape_controls
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.runtime.wording import abbreviated_list, plural
+from emdiffuse.runtime.wording import abbreviated_list, plural, terminal_width, wrap_line
 from emdiffuse.stores.metadata import is_finished
-from emdiffuse.writers.export_record import export_of
 
 MAX_ROWS = 30
 """Most results in the table; the report has all."""
@@ -39,11 +38,17 @@ class ResultRow(NamedTuple):
     path: str
     new: str
 
+    def as_paragraph(self) -> list[str]:
+        """Return its cells as a few lines, for a table that would be too wide."""
+        subject = ", ".join(filter(None, (self.specimen, self.model, self.variant)))
+        location = [f"  {self.path}{' (new)' * (self.new == 'yes')}"] if self.path else []
+        return [": ".join(filter(None, (subject, self.verdict))), *location]
+
 
 def print_lines(lines: Iterable[str]) -> None:
     """Print lines that may contain the names of files."""
     for line in lines:
-        print(escape_controls(line), file=sys.stderr)
+        print(wrap_line(escape_controls(line)), file=sys.stderr)
 
 
 def print_results(
@@ -88,23 +93,12 @@ def print_results(
     has_untested = any(not has_current_check(item, results) for item in unchecked)
     if has_report and has_untested and config.check is None:
         lines.append("To test every result on its own data, add `check: true` to the configuration.")
-    exported = [item for item in config.restorations if ("export_result", item.key) in finished]
-    if exports := {_handed_over(config, results, item) for item in exported}:
-        lacking = {_handed_over(config, results, item) for item in set(config.restorations) - set(exported)}
-        names = [f"{path} (incomplete)" if path in lacking else str(path) for path in sorted(exports)]
-        lines.append(f"Exported: {abbreviated_list(names, 3)}")
     if has_report:
         lines.append(f"The report, to open in a browser: {layout.report(results)}")
     if stores:
         path = shlex.quote(max(stores, key=lambda row: row.new).path)
         lines.append(f"To look at a result: emdiffuse view {path}")
     print_lines(lines)
-
-
-def _handed_over(config: Config, results: Path, item: Restoration) -> Path:
-    """Return what is sent of a restoration: the folder of its group, or else its own export."""
-    path = export_of(config, results, item).path
-    return path.parent if config.datasets[item.dataset].group else path
 
 
 def _describe_restoration(
@@ -131,7 +125,17 @@ def _format_table(rows: Sequence[ResultRow]) -> list[str]:
     columns = [column for column in zip(*table, strict=True) if any(column[1:])]
     padded = [[cell.ljust(max(map(len, column))) for cell in column] for column in columns]
     lines = ["  ".join(cells).rstrip() for cells in zip(*padded, strict=True)]
+    if max(map(len, lines)) > terminal_width():
+        lines = [line for row in rows if row in shown for line in row.as_paragraph()]
     return [*lines, f"and {len(rows) - MAX_ROWS} more"] if len(rows) > MAX_ROWS else lines
+
+
+def print_failures(failed: Collection[ScheduledJob]) -> None:
+    """Print the sentence and the log of each failed job."""
+    if any(job.group and SILENT_END_PHRASE in job.reason for job in failed):
+        print_lines(["A crash also stops its batch; at the next start, its dataset runs on its own."])
+    print_lines([f"{len(failed)} failed; correct this and start again to do what is left:"])
+    print_lines(f"error: {job.reason}" + f" (see {job.log})" * job.has_log() for job in failed)
 
 
 def print_findings(results: Path, datasets: Iterable[str]) -> None:

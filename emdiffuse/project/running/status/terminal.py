@@ -1,7 +1,7 @@
 """Show the stages of a run in the terminal, in place of Snakemake's account of every job.
 
-Snakemake's own ``--quiet rules`` would also hide its errors, and remove the jobs from its log file and from a
-dry run. So a logging filter is added to the handlers that write to the terminal, and to no others. It hides
+Snakemake's own ``--quiet rules`` would also hide the errors of users' rules, and remove the jobs from its
+log file. So a logging filter is added to the handlers that write to the terminal, and to no others. It hides
 only messages that are known to be routine.
 """
 
@@ -17,7 +17,7 @@ from snakemake_interface_logger_plugins.common import LogEvent
 from emdiffuse.config.stages import RULES_BY_STAGE
 from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.runtime.progress import format_clock
-from emdiffuse.runtime.wording import plural
+from emdiffuse.runtime.wording import plural, wrap_line
 
 ROUTINE_EVENTS = (
     LogEvent.WORKFLOW_STARTED,
@@ -31,6 +31,9 @@ ROUTINE_EVENTS = (
 ROUTINE_MESSAGES = re.compile(
     r"Building DAG|Using shell|Select jobs|Elapsed time|Activating (conda|singularity)|[\w ]+: ignored$"
     r"|SLURM run ID|Job \S+ has been submitted|Cleaning up SLURM log"
+    r"|This was a dry-run|Reasons:|Would remove|Complete log|Exiting because a job"
+    r"|(WorkflowError:\s+)?At least one job did not"
+    r"|RuleException:\s+Called[^\n]*\s+Command .*(-rqx| --job | short-jobs )"
 )
 """How the routine messages begin that have no event."""
 MIN_LINE_SECONDS = 60
@@ -42,11 +45,15 @@ def hide_routine_messages(own_jobs: Container[int]) -> None:
 
     def is_shown(record: logging.LogRecord) -> bool:
         event = getattr(record, "event", None)
-        if record.levelno > logging.INFO:
-            return True
+        if event == LogEvent.JOB_ERROR:  # the run ends with the sentence and the log of each of ours
+            return vars(record)["jobid"] not in own_jobs
         if event == LogEvent.JOB_INFO:  # a job of the user's rules is shown, unless it only collects targets
             return vars(record)["jobid"] not in own_jobs and bool(vars(record)["output"])
-        return event not in ROUTINE_EVENTS and not ROUTINE_MESSAGES.match(str(record.msg))
+        if event in ROUTINE_EVENTS or ROUTINE_MESSAGES.match(str(record.msg)):
+            return False
+        if isinstance(record.msg, str) and event is None:
+            record.msg = wrap_line(record.msg)
+        return True
 
     for handler in logger.handlers:
         if isinstance(handler, logging.StreamHandler) and not isinstance(handler, logging.FileHandler):

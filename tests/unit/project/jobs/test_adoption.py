@@ -99,7 +99,7 @@ def stages_due(judge):
 
 def test_finished_work_stays_unless_a_written_key_or_the_data_differ(earlier):
     assert stages_due(earlier(invert=True)) == []
-    assert stages_due(earlier()) == [], "a removed key looks like a changed default"
+    assert "acquire" in stages_due(earlier()), "no release inverted by default, so that key was removed"
     assert stages_due(earlier(invert=False))[:4] == ["acquire", "register", "decide", "plan"]
     assert "check" in stages_due(earlier(check=True))
     direct_project.save(4)

@@ -11,6 +11,7 @@ from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.project.exports import export_result
 from emdiffuse.project.jobs.earlier import EarlierResult, kept_folders
+from emdiffuse.project.jobs.receipts import read_receipt, receipt_file
 from emdiffuse.project.running.data.cleaning import StoreCleaner
 from emdiffuse.runtime.errors import OutputError, StoreError
 
@@ -83,3 +84,23 @@ def test_clean_keeps_what_the_next_run_puts_back():
     keep("evaluate/thin/m")
     layout.successor(STORE).mkdir()
     assert judge().undone() and not offered({})
+
+
+@pytest.mark.parametrize("is_other_undone", [True, False])
+def test_result_is_put_back_only_if_all_changes_of_its_inputs_are_undone(is_other_undone):
+    keep("plan/a/m")
+    receipt_file(RESULTS, "plan/a/m").unlink()
+    layout.plan(RESULTS, "a", "m").unlink()
+    if not is_other_undone:
+        file = receipt_file(RESULTS, "register/a")
+        read_receipt(file)._replace(token="changed").write(file)
+    assert bool(judge().undone()) == is_other_undone
+
+
+def test_file_that_a_stopped_job_has_replaced_is_put_back():
+    figure = layout.alignment_quality(RESULTS, "a").with_suffix(".png")
+    keep("register/a")
+    assert not judge().undone()
+    figure.unlink()
+    figure.write_bytes(b"of the change")
+    assert [result.job.id for result in judge().undone()] == ["register/a"]

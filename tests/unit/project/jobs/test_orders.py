@@ -133,3 +133,11 @@ def test_batch_goes_on_after_a_failure_and_skips_what_is_done_after_a_requeue(er
     assert started == ["bad", "good", "last", "bad", "last"]
     assert [outcome(marker) for marker in (*members, "batch.done")] == [FAILED, BLOCKED, "kept", "kept", ""]
     assert {path.stem for path in Path().glob("*.receipt")} == {path.stem for path in Path().glob("*.tsv")}
+
+
+def test_store_that_another_release_replaces_gets_a_new_token_if_its_input_has_changed():
+    Path("a.done").write_text("other", encoding="utf-8")
+    marker = order("b", purpose="replace", after=["a"], release="1")
+    make("b", SECOND)
+    finish_job(marker)
+    assert outcome(marker) == SECOND.hash

@@ -456,9 +456,10 @@ def test_log_keeps_the_header_that_the_quiet_terminal_hides(capsys):
     assert "Command" not in capsys.readouterr().err
 
 
-def test_dry_run_shows_every_job_although_the_profile_is_quiet(capsys):
-    Snakemake("acquire", executor="dryrun", quiet={Quietness.HOST}).start().submit(0)
-    assert "rule acquire:" in capsys.readouterr().err
+@pytest.mark.parametrize("quiet", [(), {Quietness.HOST}])
+def test_dry_run_shows_every_job_unless_the_profile_is_quiet(quiet, capsys):
+    Snakemake("acquire", executor="dryrun", quiet=quiet).start().submit(0)
+    assert ("rule acquire:" in capsys.readouterr().err) == (not quiet)
 
 
 @pytest.mark.parametrize(("executor", "is_shown"), [("dryrun", True), ("local", False)])
@@ -552,7 +553,7 @@ def test_job_is_requeued_a_minute_before_its_limit(limit, restarts, file, requeu
 def test_export_has_saved_work_once_it_has_recorded_a_band():
     run = Snakemake(export="hdf5").run
     job = ScheduledJob("export_result", {"dataset": "a", "model": "m"}, [], "")
-    out = layout.exported_path(run.results, run.config.restorations[0].file_name, "hdf5")
+    out = layout.export_folder(run.results, "a", "m") / "a-m.h5"
     with partial_store(out, WRITING_ACTIVITY, "key") as store:
         (store.path / "output.h5").touch()
         assert not events.has_saved_work(run, job, since=0)

@@ -11,7 +11,6 @@ from restoring import cut, flip
 
 from emdiffuse.config import Tiling, layout
 from emdiffuse.project.exports import export_result
-from emdiffuse.project.jobs.findings import lost_export
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.restoration.planning.planner import make_plan
@@ -19,6 +18,7 @@ from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import DamagedChunkError, DataError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.array import Array
+from emdiffuse.writers.export_record import read_export
 
 FIRST_SHARD = "0/c/0/0/0"
 
@@ -96,9 +96,9 @@ def test_lost_slice_of_an_export_is_written_again(with_manifest):
     (out / "slice_0000.tif").unlink()
     if with_manifest:
         (out / ".emdiffuse").unlink()
-    assert "was deleted" in lost_export(Path("done"))
+    assert "was deleted" in read_export(Path("done")).loss()
     export_result(*job)
-    assert lost_export(Path("done")) is None and (out / "slice_0000.tif").exists()
+    assert read_export(Path("done")).loss() is None and (out / "slice_0000.tif").exists()
     assert Path("exported-earlier-1").exists() == with_manifest
 
 
@@ -117,7 +117,7 @@ def test_export_that_is_cut_short_is_written_again():
     export_result(*job)
     content = out.read_bytes()
     cut(out)
-    assert lost_export(Path("done")) == "a.tif is cut short"
+    assert read_export(Path("done")).loss() == "a.tif is cut short"
     export_result(*job)
     assert out.read_bytes() == content
 

@@ -226,7 +226,7 @@ def test_volume_with_one_displaced_slice_is_passed_on_with_a_warning(tmp_path, s
 
 
 @pytest.mark.usefixtures("no_figure")
-def test_misaligned_volume_is_passed_on_only_with_a_higher_tolerance(tmp_path, specimen):
+def test_misaligned_volume_is_passed_on_only_if_the_user_says_so(tmp_path, specimen):
     values = shifted(specimen[:5, :72, :96], [(0, 0), (2, -2), (0, 0), (4, -3), (0, 0)])
     volume = write_volume(tmp_path / "bad.ome.zarr", values, (10.0, 10.0, 10.0), dataset="cells")
     out, quality, figure = paths(tmp_path)
@@ -235,6 +235,8 @@ def test_misaligned_volume_is_passed_on_only_with_a_higher_tolerance(tmp_path, s
     assert figure.exists() and not out.exists()
     report = json.loads(quality.read_text())
     assert (report["dataset"], report["aligned"], report["doubt"]) == ("cells", False, "")
+    check_alignment(volume, Alignment(method="check"), out, quality, figure)  # "do not align"
+    assert "not aligned" in open_volume(out).facts.warnings[0]
     check_alignment(volume, Alignment(tolerance=8), out, quality, figure)
     assert open_volume(out).facts.alignment["tolerance"] == 8
 

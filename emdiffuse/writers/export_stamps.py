@@ -7,16 +7,12 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from glob import escape
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from emdiffuse.config import layout
 from emdiffuse.config.restorations import DEFAULT_LABEL
-from emdiffuse.project.export_names import PRETRAINED
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.provenance import digest
-
-if TYPE_CHECKING:
-    from emdiffuse.writers.stamps import Stamp
+from emdiffuse.writers.stamps import Stamp, parse_stamp, quick_checksums
 
 MEASURED_LABEL = ".measured"
 """Stands for the label of a restoration in the stamp of measured slices; no name begins with a dot."""
@@ -26,8 +22,6 @@ def export_stamp(
     restored: Path, raw_files: Sequence[Path], checksums: Mapping[Path, str] | None = None
 ) -> Stamp:
     """Return the stamp of the export of a result, which stays the same if the project moves."""
-    from emdiffuse.writers.stamps import Stamp, quick_checksums  # the workflow need not import the readers
-
     kinds = [(file.parent, file.suffix) for file in raw_files]
     # The slices have the folder and suffix of the first file; this leaves out a mask.
     slices = [file for file, kind in zip(raw_files, kinds, strict=True) if kind == kinds[0]]
@@ -40,8 +34,6 @@ def export_stamp(
 
 def exported_result(results: Path, file: Path) -> Path | None:
     """Return the store that a project has exported to a file or folder; None for anything else."""
-    from emdiffuse.writers.stamps import parse_stamp
-
     path_digest = parse_stamp(Manifest(file).history).path_digest
     names = (re.sub(r"-earlier-\d+", "", name) for name in (file.name, file.parent.name))
     stems = {name.removesuffix(ending) for name in names for ending in layout.EXPORT_EXTENSIONS.values()}
@@ -51,12 +43,13 @@ def exported_result(results: Path, file: Path) -> Path | None:
 
 def _readings(results: Path, name: str) -> Iterator[tuple[str, str]]:
     """Yield each dataset and label that the name of an export may stand for."""
+    name = name.removeprefix(layout.UNCERTAINTY_PREFIX)
     yield name, DEFAULT_LABEL
     yield name.removeprefix(layout.measured_name("")), MEASURED_LABEL
     for hyphen in re.finditer("-", name):
         dataset, label = name[: hyphen.start()], name[hyphen.end() :]
         yield dataset, label
-        if PRETRAINED in label:  # it stands for another label, which is usually the name of a trained model
+        if layout.PRETRAINED_LABEL in label:  # it usually stands for the name of a trained model
             stores = results.glob(layout.restored_store(Path(), escape(dataset), "*").as_posix())
             models = results.parent.glob(layout.model(Path(), "*").as_posix())
             yield from ((dataset, path.parent.name) for path in (*stores, *models))
@@ -65,6 +58,7 @@ def _readings(results: Path, name: str) -> Iterator[tuple[str, str]]:
 def existing_exports(results: Path, dataset: str) -> dict[Path, Path]:
     """Return the exports of a dataset in any format and group, each with the path of its result."""
     patterns = (f"{group}{escape(dataset)}*" for group in ("", "*/"))
-    files = (file for pattern in patterns for file in layout.delivery_folder(results).glob(pattern))
+    files = [file for pattern in patterns for file in layout.delivery_folder(results).glob(pattern)]
+    files += results.glob(f"{layout.export_folder(Path(), escape(dataset), '*')}/{escape(dataset)}*")
     stores = {file: exported_result(results, file) for file in files if "-earlier-" not in file.name}
     return {file: store for file, store in stores.items() if store and store.parents[1].name == dataset}

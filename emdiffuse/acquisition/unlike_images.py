@@ -1,0 +1,141 @@
+"""Give each image of a folder a dataset of its own if the images do not fit into one store.
+
+That is so if they differ in size, type or magnification. Such a dataset is called ``FOLDER#IMAGE``, and its
+key `part_of` names the entry of the folder. Only the headers of the files are read.
+"""
+
+import os
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
+from glob import escape
+from pathlib import Path
+
+from emdiffuse.config import Config, Dataset, layout
+from emdiffuse.config.companions import without_companions
+from emdiffuse.config.extensions import extension_of, stem_of
+from emdiffuse.config.names import sanitise_name
+from emdiffuse.config.sources import is_slice_file, matching_files, names_file, parse_source
+from emdiffuse.readers import open_source
+from emdiffuse.readers.separate_images import are_separate_images
+from emdiffuse.readers.series import require_same_format
+from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError
+from emdiffuse.runtime.files.own_files import without_own_files
+from emdiffuse.runtime.progress import silence_logging
+from emdiffuse.stores.provenance import SourceFile, digest, file_sha256, recorded_sources
+
+SEPARATOR = "#"
+
+
+def split_unlike_images(config: Config, results: Path) -> Config:
+    """Return a configuration in which each folder of unlike images is replaced by its images."""
+    compared = config.supporting_datasets()
+    compared |= {item.dataset for item in config.restorations if item.truth or item.second_scan}
+    parts = {
+        name: _parts(name, dataset, results) if name not in compared and _may_be_split(dataset) else {}
+        for name, dataset in config.datasets.items()
+    }
+    if not any(parts.values()):
+        return config
+    if taken := config.datasets.keys() & {name for images in parts.values() for name in images}:
+        raise ConfigError(f"datasets.{min(taken)}: an image of another dataset gets this name; rename it")
+    datasets = {}
+    for name, dataset in config.datasets.items():
+        datasets |= parts[name] or {name: dataset}
+    restorations = [
+        item.but(dataset=name)
+        for item in config.restorations
+        for name in parts[item.dataset] or [item.dataset]
+    ]
+    return config.but(datasets=datasets, restorations=tuple(restorations))
+
+
+def _may_be_split(dataset: Dataset) -> bool:
+    source = parse_source(dataset.source or "")
+    is_series = (
+        dataset.source and source.kind == "image" and not (source.remote or Path(source.path).is_file())
+    )
+    may_be_stack = dataset.images is False or dataset.instrument or dataset.slice_thickness
+    return bool(is_series and not (may_be_stack or dataset.combines or dataset.tissue_mask))
+
+
+def _parts(name: str, dataset: Dataset, results: Path) -> dict[str, Dataset]:
+    """Return a dataset for each image of a folder; none if it stays one dataset."""
+    files = _files_of(str(dataset.source))
+    earlier = {
+        source.path: source
+        for source in _recorded(results, escape(name) + SEPARATOR + "*")
+        if names_file(str(dataset.source), Path(source.path))
+    }
+    converted = {source.path: source.bytes for source in _recorded(results, escape(name))}
+    is_converted = all(converted.get(str(file)) == file.stat().st_size for file in files)
+    if not earlier and (is_converted or not _are_unlike(files, dataset)):
+        return {}
+
+    # An image keeps its result if its file was archived, but not if that was only renamed.
+    new = [file for file in files if str(file) not in earlier]
+    gone = [source for source in earlier.values() if not Path(source.path).exists()]
+    renamed = set(map(file_sha256, new)) if gone else set()
+    files = sorted({*files, *(Path(source.path) for source in gone if source.sha256 not in renamed)})
+    if not files:
+        return {}
+    entries = (dataset.but(source=str(file), images=True, part_of=name) for file in files)
+    return dict(zip(_part_names(name, files), entries, strict=True))
+
+
+def _files_of(source: str) -> list[Path]:
+    """Return the images of a folder or a pattern, in any formats."""
+    with suppress(OSError):  # its job reports what is wrong
+        files = Path(source).iterdir() if Path(source).is_dir() else matching_files(source)
+        images = sorted(
+            file for file in files if file.is_file() and is_slice_file(file) and file.name[0] != "."
+        )
+        return without_companions(without_own_files(images))
+    return []
+
+
+def _recorded(results: Path, pattern: str) -> list[SourceFile]:
+    """Return the raw files of the results of the datasets whose names match a pattern."""
+    sources = []
+    for store in results.glob(layout.restored_store(Path(), pattern, "*").as_posix()):
+        with suppress(EmdiffuseError):
+            sources += recorded_sources(store)
+    return sources
+
+
+def _are_unlike(files: Sequence[Path], dataset: Dataset) -> bool:
+    """Return whether files hold separate images that could not be stacked."""
+    if len(files) < 2 or (dataset.images is None and not _seem_separate(files)):
+        return False
+    if len({extension_of(file.name) for file in files}) > 1:
+        return True
+    with (
+        suppress(EmdiffuseError, OSError),
+        silence_logging(),
+        closing(open_source(files[0], reading=dataset.reading)) as first,
+    ):
+        for file in files[1:]:
+            with closing(open_source(file, reading=dataset.reading)) as other:
+                try:
+                    require_same_format(other, first, canvas=False)
+                except DataError:
+                    return True
+    return False
+
+
+def _seem_separate(files: Sequence[Path]) -> bool:
+    """Return whether files cannot be the slices of a stack: some have no number, and they are unrelated."""
+    is_numbered = all(any(map(str.isdecimal, file.stem)) for file in files)
+    with silence_logging():
+        return not is_numbered and are_separate_images(files)
+
+
+def _part_names(name: str, files: Sequence[Path]) -> Iterator[str]:
+    """Yield the name of each image's dataset. A digest keeps it apart if it had to be changed."""
+    folder = os.path.commonpath([file.parent for file in files])
+    paths = ["_".join(file.relative_to(folder).parts) for file in files]
+    counts = Counter(stem_of(path).casefold() for path in paths)
+    for path in paths:
+        plain = f"{name}{SEPARATOR}{stem_of(path)}"
+        is_usable = counts[stem_of(path).casefold()] == 1 and plain == sanitise_name(plain)
+        yield plain if is_usable else f"{sanitise_name(plain)}-{digest(os.fsencode(path).hex())[:6]}"
