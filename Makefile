@@ -14,7 +14,7 @@ OWN_UV  = $(filter .uv/%,$(UV))
 INSTALL = "$(UV)" pip install --quiet --python $(VENV) --compile-bytecode
 export PATH := $(abspath $(BIN)):$(PATH)
 
-.PHONY: demo demo-real demo-train test test-slow test-all test-lowest test-windows lint
+.PHONY: demo demo-real demo-train test test-slow test-all test-gpu test-lowest test-windows lint
 .PHONY: env demo-env czi bytecode lock slurm-start slurm-stop clean
 .DELETE_ON_ERROR:
 
@@ -119,6 +119,13 @@ test-slow: env bytecode  ## The tests that `make test` leaves out.
 
 test-all: PYTEST_FLAGS += --exhaustive
 test-all: test test-slow  ## Both, with every case of the expensive sets.
+
+# `make test-gpu GPU=cpu` rehearses these tests on a machine without a card.
+GPU ?= cuda
+test-gpu: env bytecode  ## The commands, the demo and the training of each task on a real NVIDIA GPU.
+	@[ $(GPU) = cpu ] || python -c 'import sys, torch; sys.exit(not torch.cuda.is_available())' \
+		|| { echo "PyTorch finds no NVIDIA GPU; 'emdiffuse doctor' says why." >&2; exit 1; }
+	$(PYTEST) --gpu $(GPU) --exhaustive -n $(CORES) --maxprocesses 8 tests/gpu tests/unit/restoration/test_every_device.py
 
 test-windows: env  ## The commands on Python for Windows, under Wine, which is set up in ~/.cache/emdiffuse.
 	OMP_NUM_THREADS=1 $(BIN)/python tests/windows/run.py

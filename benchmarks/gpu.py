@@ -1,137 +1,202 @@
-"""Check on a real GPU what `emdiffuse doctor` leaves out: published networks, compiling, memory and training.
+"""How fast a GPU restores and trains, and how far its results are from those of the CPU.
 
-    python -m benchmarks gpu [--device cuda] [--checks published repeated]
+    python -m benchmarks gpu DATA [--parts enhance project] [--device cpu --side 128]
 
-Each row is a measured value beside its bound, and the exit code is 1 if one exceeds it. Differences between
-images are in grey levels of 255.
+DATA holds the files that `config/pretrained/README.md` lists, and the hippocampus. Their tissue is mirrored
+to size. Each command first runs on a small input, so that the start of the process does not count.
+
+* The *floor* only runs the two networks on whole slices, from a TIFF to a store; see `support.floor`.
+* Each training has the settings that `init` writes. The card computes for the time of its kernels.
+* The exit code is 1 if a required value is missed. `--device cpu --side 128` rehearses all without a card.
 """
 
+import platform
+import shlex
+import subprocess
 import sys
-from collections.abc import Iterator, Sequence
-from functools import partial
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import chdir
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import Annotated, NamedTuple
 
 import numpy as np
+import tifffile
 import torch
-from torch import Tensor
 
-import emdiffuse
-from benchmarks.support.data import temporary_folder, write_volume
+from benchmarks.support.busy_card import training_load
+from benchmarks.support.data import Images, temporary_folder, to_uint8
+from benchmarks.support.floor import floor_seconds
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
-from emdiffuse.config import Model, Sampler
-from emdiffuse.config.shipped import model_folder
-from emdiffuse.core.batch import Batch
-from emdiffuse.imaging.specimen import simulate_specimen
-from emdiffuse.models.description import ModelDescription
-from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.build import build_network
-from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.specs import UnetSpec
-from emdiffuse.patches.cut import cut_patches
-from emdiffuse.runtime.progress import silence_logging
-from emdiffuse.training.train import train
+from emdiffuse.cli import app
+from emdiffuse.config import read_config
+from emdiffuse.imaging.warping import bin_image
+from emdiffuse.readers import open_source
+from emdiffuse.runtime.threads import thread_count
 
-SIDE = 64
-BOUNDS = {"float32": 1e-4, "tf32": 0.01, "float16": 0.01, "bfloat16": 0.1}
-"""Largest relative error of one evaluation that is put down to the rounding of a precision."""
-SCARCE = 2**30
-"""Bytes of a GPU that hold one tile of `vemdiffuse`, but not a batch of four."""
+FACTOR = 5
+SMALL_SIDE = 320
+"""Side of the inputs that are compared with the CPU."""
 
 
 class Row(NamedTuple):
+    """A measured value, and the range in which it is required to lie."""
+
     name: str
     value: float
-    bound: float | None = None
+    lowest: float = 0
+    highest: float = np.inf
 
 
-def published(device: str, folder: Path) -> Iterator[Row]:
-    """Compare a published architecture, with random weights, with the CPU."""
-    spec = UnetSpec(in_channels=2, base_channels=32, multipliers=(1, 2), blocks=1)
-    torch.manual_seed(0)
-    network = build_network(spec)
-    for parameter in network.parameters():
-        if not parameter.any():  # zeros at the exits would hide the network
-            torch.nn.init.normal_(parameter, std=0.05)
-    save_model(folder, network, ModelDescription(task="emdiffuse-n", network=spec))
+class Case(NamedTuple):
+    """An input (z, y, x), the options of `enhance` for it, and the seconds that a gigavoxel may take."""
 
-    def evaluate(model: RestorationModel) -> Tensor:
-        level = torch.full((1,), 0.5, device=model.device)
-        return model.call(lambda x: model.network(x, level), tissue(2)[None]).cpu()
-
-    expected = evaluate(RestorationModel.load(folder))
-    for precision, bound in BOUNDS.items():
-        error = (
-            evaluate(RestorationModel.load(folder, device, precision)) - expected
-        ).norm() / expected.norm()
-        yield Row(f"published network in {precision}: relative error", float(error), bound)
+    values: Images
+    options: str
+    seconds: float
 
 
-def compiled(device: str, folder: Path) -> Iterator[Row]:
-    """Compare a compiled network, and a CUDA graph, with the eager one."""
-    model = RestorationModel.load(model_folder("vemdiffuse"), device, "float32")
-    batch = Batch.of_gaps(tissue(19)[None, ::6], torch.arange(1, 6) / 6, 6.0)
-    for mode in ("default", "reduce-overhead"):
-        error = (sample(model.compiled(mode), batch) - sample(model, batch)).abs().max()
-        yield Row(f"compiled ({mode}), against eager", 127.5 * float(error), 0.1)
+def mirrored(values: Images, shape: Sequence[int]) -> Images:
+    """Crop or mirror an array to a shape."""
+    values = values[tuple(map(slice, shape))]
+    return np.pad(values, [(0, lacking) for lacking in np.subtract(shape, values.shape)], mode="reflect")
 
 
-def repeated(device: str, folder: Path) -> Iterator[Row]:
-    """Restore a volume again, and with so little memory that the batch is halved."""
-    slices = np.tile(simulate_specimen((25, SIDE, SIDE)).image[::6], (1, 10, 10))
-    restore = partial(emdiffuse.restore, slices, "vemdiffuse", factor=6, device=device)
-    first = np.asarray(restore()).astype(int)
-    yield Row("a second run, against the first", np.abs(np.asarray(restore()) - first).max(), 0)
-    if device.startswith("cuda"):
-        torch.cuda.empty_cache()
-        torch.cuda.set_per_process_memory_fraction(SCARCE / torch.cuda.mem_get_info()[1])
-        try:
-            yield Row(
-                "a run short of memory, against the first", np.abs(np.asarray(restore()) - first).max(), 1
-            )
-        finally:
-            torch.cuda.set_per_process_memory_fraction(1.0)
+def make_cases(data: Path, side: int) -> dict[str, Case]:
+    """Return the inputs; the stacks have slices of `side` pixels."""
+    cortex = tifffile.imread(data / "more/mouse_cortex_atum_se_63x480.tif", key=range(20))
+    hippocampus = tifffile.imread(data / "more/hippocampus_5nm_80x160.tif")
+    islet = tifffile.imread(data / "more/mouse_islet_sem_1024.tif")
+    image = mirrored(islet[None], (1, 4 * side, 4 * side))
+    image = to_uint8(image + 15 * np.random.default_rng(0).standard_normal(image.shape, np.float32))
+    sections = mirrored(cortex, (max(side // 40, 6), side, side))
+    stack = mirrored(hippocampus, (max(side // 32, 8), side, side))
+    return {
+        "serial sections": Case(sections, "--instrument serial-sections --voxel-size 30,6,6", 10),
+        "a stack": Case(stack, "--instrument fib-sem --voxel-size 5,5,5", 20),
+        "an image": Case(image, "", 20),
+    }
 
 
-def training(device: str, folder: Path, steps: int = 300, batch: int = 64) -> Iterator[Row]:
-    """Train a network of the default size with each feed."""
-    volume = write_volume(folder / "tissue.ome.zarr", simulate_specimen((2 * SIDE,) * 3).image, (10, 10, 10))
-    for feed in ("device", "workers"):
-        schedule = {"steps": steps, "batch": batch, "validate_every": steps, "feed": feed}
-        settings = {"task": "vemdiffuse-i", "datasets": ["tissue"], "factor": 6, "patches": {"size": SIDE}}
-        model = Model.model_validate({**settings, "training": schedule})
-        cut_patches([volume], model, folder / f"{feed}.zarr")
-        with silence_logging(), timed() as elapsed:
-            train(folder / f"{feed}.zarr", model, feed, folder / feed, device)
-        yield Row(f"patches per second, with `feed: {feed}`", steps * batch / elapsed.wall)
+def write(path: Path, values: Images) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    tifffile.imwrite(path, values.squeeze(), photometric="minisblack")
 
 
-def tissue(slices: int) -> Tensor:
-    """Return slices (z, y, x) in network units."""
-    return torch.from_numpy(simulate_specimen((slices, SIDE, SIDE)).image) / 127.5 - 1
+def run(command: str) -> float:
+    """Run a command of emdiffuse in this process, and return its seconds."""
+    with timed() as elapsed:
+        app(shlex.split(command), standalone_mode=False)
+    return elapsed.wall
 
 
-def sample(model: RestorationModel, batch: Batch) -> Tensor:
-    """Return a sample that starts from fixed noise, on the CPU."""
-    noise = torch.randn(batch.shape, generator=torch.Generator().manual_seed(0))
-    return model.restore(batch, Sampler(name="dpm++", steps=4, texture=1), lambda *_: noise.to(model.device))[
-        0
-    ].cpu()
+def enhance(values: Images, options: str, device: str, output: str) -> float:
+    """Restore an array through a file, and return the seconds that this took."""
+    write(Path("input.tif"), values)
+    return run(f"enhance input.tif {output} {options} --device {device} --overwrite")
 
 
-CHECKS = {check.__name__: check for check in (published, repeated, training, compiled)}
-Name = Literal["published", "repeated", "training", "compiled"]
+def start_project(name: str, options: str, until: str) -> None:
+    """Create a project, and run it up to a rule."""
+    init = ["emdiffuse", "init", name, *shlex.split(options), "--yes"]
+    subprocess.run(init, check=True, capture_output=True)
+    snakemake = ["snakemake", "--profile", "profiles/local", "--until", until]
+    subprocess.run(snakemake, cwd=name, check=True, capture_output=True)
+
+
+def time_enhance(data: Path, side: int, device: str) -> Iterator[Row]:
+    for number, (name, (values, options, seconds)) in enumerate(make_cases(data, side).items()):
+        part = values[:8, : values.shape[1] // 2, : values.shape[2] // 2]
+        enhance(part, options, device, f"small-{number}.ome.zarr")
+        output = f"large-{number}.ome.zarr"
+        elapsed = enhance(values, options, device, output)
+        gigavoxels = float(np.prod(open_source(output, images=True).shape)) / 1e9
+        yield Row(f"`enhance` of {name}: seconds per gigavoxel", elapsed / gigavoxels, highest=seconds)
+
+
+def time_project(data: Path, side: int, device: str) -> Iterator[Row]:
+    values, options, _ = make_cases(data, side)["serial sections"]
+    write(Path("sections.tif"), values)
+    start_project("project", f"--raw sections.tif {options}", until="plan")
+    enhance(values[:8, : side // 2, : side // 2], options, device, "small.ome.zarr")
+    with chdir("project"):
+        (plan,) = Path().glob("results/restored/*/*/plan.json")
+        ours = run(f"restore {plan} --device {device}")
+    floor = min(floor_seconds(Path("sections.tif"), Path("floor.zarr"), FACTOR, device) for _ in range(2))
+    yield Row("`restore` in a project: seconds", ours)
+    yield Row("the same, as a multiple of the floor", ours / floor, highest=3)
+
+
+def write_training_data(data: Path, side: int) -> dict[str, str]:
+    """Write data for each task, and return the options of `init` that train on them."""
+    side = min(side, 400)
+    fast = tifffile.imread(data / "brain22_level07_input.tif")
+    slow = tifffile.imread(data / "brain22_level07_gt.tif")
+    for number, corner in enumerate(np.ndindex(2, 2)):
+        field = tuple(slice(384 * index, 384 * (index + 1)) for index in corner)
+        write(Path(f"noise/fast/{number}.tif"), fast[field])
+        write(Path(f"noise/slow/{number}.tif"), slow[field])
+        write(Path(f"zoom/low/{number}.tif"), to_uint8(bin_image(fast[field], 2)))
+        write(Path(f"zoom/high/{number}.tif"), slow[field])
+    volume = mirrored(tifffile.imread(data / "more/hippocampus_5nm_80x160.tif"), (400, side, side))
+    write(Path("isotropic.tif"), volume)
+    write(Path("thick.tif"), to_uint8(volume.reshape(-1, FACTOR, side, side).mean(1)))
+    return {
+        "emdiffuse-n": "--raw noise",
+        "emdiffuse-r": "--raw zoom",
+        "vemdiffuse-i": "--raw isotropic.tif --voxel-size 5,5,5",
+        "vemdiffuse-a": "--raw thick.tif --voxel-size 25,5,5 --instrument sbf-sem",
+    }
+
+
+def time_training(data: Path, side: int, device: str) -> Iterator[Row]:
+    options = write_training_data(data, side)
+    with ThreadPoolExecutor(thread_count(len(options))) as pool:
+        list(pool.map(lambda task: start_project(task, f"--task {task} {options[task]}", "patches"), options))
+    for task in options:
+        with chdir(task):
+            (patches,) = Path().glob("results/patches/*.zarr")
+            load = training_load(patches, read_config(Path("config.yaml")).models[patches.stem], device)
+        yield Row(f"a training step of `{task}`: milliseconds", 1000 * load.step_seconds)
+        yield Row("per cent of it in which the card computes", 100 * load.busy_share, lowest=70)
+
+
+def compare_with_cpu(data: Path, side: int, device: str) -> Iterator[Row]:
+    side = min(side, SMALL_SIDE)
+    for name, (values, options, _) in make_cases(data, side).items():
+        for place in (device, "cpu"):
+            enhance(values, options, place, f"{place}.tif")
+        difference = np.abs(tifffile.imread(f"{device}.tif").astype(int) - tifffile.imread("cpu.tif"))
+        yield Row(f"{name}: grey levels from the CPU's result, at most", difference.max(), highest=1)
+
+
+PARTS: dict[str, Callable[[Path, int, str], Iterator[Row]]] = {
+    "enhance": time_enhance,
+    "project": time_project,
+    "training": time_training,
+    "parity": compare_with_cpu,
+}
 
 
 def main(
-    *, device: str = "cuda", checks: Sequence[Name] = ("published", "repeated", "training", "compiled")
+    data: Path,
+    *,
+    parts: Annotated[Sequence[str], ", ".join(PARTS)] = tuple(PARTS),
+    device: str = "cuda",
+    side: Annotated[int, "of a slice, in pixels; the image has four times as many"] = 2048,
 ) -> None:
-    table, failed = Table("check", "value", "bound", "holds"), False
-    for name in checks:
-        with temporary_folder() as folder:
-            for label, value, bound in CHECKS[name](device, folder):
-                holds = bound is None or value <= bound
-                table.row(label, f"{value:.4g}", bound, None if bound is None else "yes" if holds else "NO")
-                failed |= not holds
-    sys.exit(failed)
+    if device != "cpu" and not torch.cuda.is_available():
+        sys.exit("error: PyTorch finds no GPU; `--device cpu --side 128` rehearses this benchmark")
+    hardware = "CPU" if device == "cpu" else torch.cuda.get_device_name(device)
+    versions = f"Python {platform.python_version()}, PyTorch {torch.__version__}"
+    table = Table(f"{hardware}, {thread_count(1024)} cores, {versions}", "value", "holds")
+    data = data.resolve()
+    is_missed = False
+    for part in parts:
+        with temporary_folder() as folder, chdir(folder):
+            for name, value, lowest, highest in PARTS[part](data, side, device):
+                holds = lowest <= value <= highest
+                table.row(name, f"{value:.3g}", "yes" if holds else "NO")
+                is_missed |= not holds
+    sys.exit(is_missed and device != "cpu")

@@ -6,7 +6,7 @@ import logging
 import os
 import signal
 import tempfile
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from itertools import count, groupby
 from pathlib import Path
 
@@ -48,6 +48,9 @@ hypothesis.settings.load_profile("seeded")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--exhaustive", action="store_true", help="run every case of the expensive sets")
+    parser.addoption(
+        "--gpu", choices=["cuda", "cpu"], help="run only the tests for a real GPU, or rehearse them"
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -100,6 +103,8 @@ SLOWEST = ("tests/workflow/", "tests/package/", "tests/robustness/")
 @pytest.hookimpl(tryfirst=True)  # before tests are selected by their marks
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Mark the slow tests, leave out exhaustive ones unless they are asked for, and put the slowest first."""
+    wants_gpu = bool(config.getoption("--gpu"))
+    _deselect(config, items, lambda item: bool(item.get_closest_marker("gpu")) != wants_gpu)
     for item in items:
         if not item.nodeid.startswith(QUICK):
             item.add_marker("slow")
@@ -109,14 +114,26 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for index in exhaustive.redundant([case.callspec.params for case in cases]):
             cases[index].add_marker("exhaustive")
     if not exhaustive.enabled:
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("exhaustive")])
-        items[:] = [item for item in items if not item.get_closest_marker("exhaustive")]
+        _deselect(config, items, lambda item: bool(item.get_closest_marker("exhaustive")))
 
     def rank(item: pytest.Item) -> int:
         ranks = (index for index, slow in enumerate(SLOWEST) if item.nodeid.startswith(slow))
         return next(ranks, len(SLOWEST))
 
     items.sort(key=rank)
+
+
+def _deselect(
+    config: pytest.Config, items: list[pytest.Item], is_unwanted: Callable[[pytest.Item], bool]
+) -> None:
+    config.hook.pytest_deselected(items=[item for item in items if is_unwanted(item)])
+    items[:] = [item for item in items if not is_unwanted(item)]
+
+
+@pytest.fixture(scope="session")
+def gpu(request: pytest.FixtureRequest) -> str:
+    """The device of the tests for a real GPU: "cuda", or "cpu" in a rehearsal."""
+    return request.config.getoption("--gpu")
 
 
 @pytest.fixture(scope="session", autouse=True)

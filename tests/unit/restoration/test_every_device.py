@@ -1,4 +1,4 @@
-"""Training and restoration on simulated GPUs."""
+"""Training and restoration on simulated GPUs, and with `make test-gpu` also on a real one."""
 
 import json
 import re
@@ -39,6 +39,8 @@ from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.training import validation
 from emdiffuse.training.train import train
 
+REAL = H100._replace(name="real")
+"""Stands for the card of this machine, which is not simulated."""
 NETWORKS = {
     "native": {},
     "published": {"architecture": "unet", "channels": 16},
@@ -67,13 +69,17 @@ def thin(specimen, tmp_path_factory):
 @pytest.fixture
 def usage(card):
     """The usage of a machine's only card, which must have a kernel for every operation."""
+    if card is REAL:
+        yield None
+        return
     with simulated(card) as usage:
         yield usage
     assert usage.launches and not usage.missing_kernels(card.kind)
 
 
 def on_each(*cards):
-    return pytest.mark.parametrize("card", cards, ids=lambda card: card.name)
+    cases = [pytest.param(card, id=card.name, marks=[pytest.mark.gpu] * (card is REAL)) for card in cards]
+    return pytest.mark.parametrize("card", cases)
 
 
 def noisy(values):
@@ -83,7 +89,7 @@ def noisy(values):
 @pytest.mark.each_value_once
 @pytest.mark.slow
 @pytest.mark.parametrize("task", TASKS)
-@on_each(A100, M2)
+@on_each(A100, M2, REAL)
 def test_each_task_gives_the_voxels_of_the_cpu(specimen, usage, task):
     model, slices, options = TASKS[task]
     values = specimen[slices, :64, :64] if task == "gaps" else noisy(specimen[slices, :64, :64])
@@ -94,7 +100,7 @@ def test_each_task_gives_the_voxels_of_the_cpu(specimen, usage, task):
 
 
 @pytest.mark.slow
-@on_each(A100, M2)
+@on_each(A100, M2, REAL)
 def test_sections_in_several_tiles_give_the_voxels_of_the_cpu(specimen, usage):
     strip = noisy(np.tile(specimen[:7:6, :48, :48], 3))
     ours, theirs = (
@@ -117,7 +123,7 @@ def test_autocast_of_the_caller_changes_no_voxel(specimen, task, device):
 
 
 @pytest.mark.slow
-@on_each(A100, M2)
+@on_each(A100, M2, REAL)
 def test_map_and_sample_are_those_of_the_cpu(specimen, usage):
     options = {"uncertainty": True, "texture": 1, "steps": 2}
     ours, theirs = (
@@ -130,7 +136,7 @@ def test_map_and_sample_are_those_of_the_cpu(specimen, usage):
 @pytest.mark.each_value_once
 @pytest.mark.slow
 @pytest.mark.parametrize("task", marked(["image", "stack", "gaps"], 2))
-@on_each(A100, M2)
+@on_each(A100, M2, REAL)
 def test_check_gives_the_verdict_of_the_cpu(specimen, usage, task):
     model, _, options = TASKS[task]
     values = {"gaps": specimen[::6], "image": noisy(specimen[0]), "stack": noisy(specimen[:4])}[task][
@@ -210,16 +216,16 @@ def test_network_runs_in_one_thread_on_full_batches(usage, thin, small_model, tm
 @pytest.mark.each_value_once
 @pytest.mark.slow
 @pytest.mark.parametrize("network", NETWORKS)
-@on_each(A100, T4, M2)  # in bfloat16, float16 and float32
+@on_each(A100, T4, M2, REAL)  # in bfloat16, float16 and float32
 def test_each_network_learns_on_each_device(store, tmp_path, card, usage, network, monkeypatch):
     monkeypatch.setattr(validation, "PATCHES_PER_VALIDATION", 8)
     model = model_settings(steps=2, batch=2, validate_every=2)
     model = model.model_copy(update={"network": model.network.model_copy(update=NETWORKS[network])})
     train(store, model, "m", tmp_path, "auto")
-    learned = RestorationModel.load(tmp_path / "best", card.kind)
+    learned = RestorationModel.load(tmp_path / "best", resolve_device("auto"))
     gap = Batch.of_gaps(torch.rand(1, 4, 32, 32), torch.tensor([1 / 3, 2 / 3]), 3.0)
     sampler = learned.description.resolve(Sampler(samples=2, steps=2))
-    made = learned.restore(gap, sampler, lambda *_: torch.randn(1, 2, 32, 32, device=card.kind))
+    made = learned.restore(gap, sampler, lambda *_: torch.randn(1, 2, 32, 32, device=learned.device))
     assert all(part.device.type == learned.working_device.type for part in made)
 
 
