@@ -44,7 +44,6 @@ def test_doctor_gives_advice_for_each_shortcoming(tmp_path, monkeypatch):
     answers = {
         "sinfo": "spare*|2:00:00|(null)\n",
         "show partition": "PartitionName=spare Nodes=n1 GraceTime=0 LLN=NO PreemptMode=CANCEL State=UP\n",
-        "show config": "AccountingStorageType = (null)\nMinJobAge = 10 sec\n",
     }
     answer(monkeypatch, answers)
     monkeypatch.setattr(doctor, "MIN_BYTES_PER_SECOND", 1e15)
@@ -57,8 +56,8 @@ def test_doctor_gives_advice_for_each_shortcoming(tmp_path, monkeypatch):
     checks = list(check_machine(tmp_path))
     advice = {check.subject: check.advice for check in checks if check.advice}
     assert not any(check.fatal for check in checks) and "the tests run with" in advice["Python"]
-    assert "has no CUDA support" in advice["GPU"] and "MinJobAge" in advice["accounting"]
-    assert "only for training" in advice["preemption"] and "needs another" in advice["torchvision"]
+    assert "has no CUDA support" in advice["GPU"]
+    assert "only for training" in advice["partition"] and "needs another" in advice["torchvision"]
     assert "faster disk" in advice["disk"] and "ssh -L" in advice["browser"]
     assert any("pip install '.[napari]'" in check.advice for check in checks)
     text = doctor.format_checks(checks)
