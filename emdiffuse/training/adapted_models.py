@@ -36,12 +36,20 @@ STATE_FOLDER = "run"
 """The folder in a model from which its training continues."""
 
 
-def earlier_records(out: Path) -> Iterator[dict[str, Any]]:
-    """Yield the record of an interrupted call, and that of a finished one unless it is to be overwritten."""
-    folders = [work_folder(out, "adapting"), *([] if may_overwrite() else [out / STATE_FOLDER])]
-    for file in (folder / ADAPTATION_FILE for folder in folders):
-        if record := json_or_empty(file):
-            yield migrate("adaptation", record, file)
+def interrupted_record(out: Path) -> dict[str, Any]:
+    """Return the record of an interrupted call; it is empty if there is none."""
+    return _read_record(work_folder(out, "adapting"))
+
+
+def finished_record(out: Path, data_digest: str) -> dict[str, Any]:
+    """Return the record of a model that was trained on the same data, unless it is to be overwritten."""
+    record = _read_record(out / STATE_FOLDER)
+    return record if record.get("data") == data_digest and not may_overwrite() else {}
+
+
+def _read_record(folder: Path) -> dict[str, Any]:
+    record = json_or_empty(folder / ADAPTATION_FILE)
+    return migrate("adaptation", record, folder / ADAPTATION_FILE) if record else {}
 
 
 @contextmanager

@@ -173,8 +173,15 @@ class Kit:
         self.resumed("interrupted/best")
 
     def that_an_adaptation_is_resumed(self) -> None:
-        run(*self.record["adapt"])
-        self.resumed("adapted")
+        """Up to 0.3.0, no recipe was recorded, so the training begins anew, and keeps the earlier state."""
+        record = Path(".adapted.adapting/adapting.json")
+        has_recipe = record.exists() and "recipe" in json.loads(record.read_bytes())
+        state = Path(".adapted.adapting/model/run/state.pt").read_bytes()
+        run(*self.record["adapt"], *([] if has_recipe else ["--minutes", "0.01"]))
+        if has_recipe:
+            self.resumed("adapted")
+        else:
+            assert state in map(Path.read_bytes, Path("adapted/run").rglob("state.pt")), "its state is lost"
 
     def resumed(self, model: str) -> None:
         """Require that the saved steps count."""

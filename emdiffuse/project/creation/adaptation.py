@@ -53,7 +53,13 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.remedies import Remedy, corrected_command
 from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.volume import open_volume
-from emdiffuse.training.adapted_models import adaptation_folder, earlier_records, log_verdict, require_free
+from emdiffuse.training.adapted_models import (
+    adaptation_folder,
+    finished_record,
+    interrupted_record,
+    log_verdict,
+    require_free,
+)
 from emdiffuse.training.finishing import keep_starting_model
 from emdiffuse.training.launch import TrainingJob, train_locally
 from emdiffuse.training.recipes import DeviceKind, local_cpu_kind, usable_pair_count, with_earlier_recipe
@@ -97,8 +103,11 @@ def adapt(
 
     # Complete the configuration, with the pairs and the recipe of any call that this one continues.
     data_digest = digest(roles, [(realpath(data.typed_path), data.shape, data.size) for data in datasets])
-    records = (record for record in earlier_records(out) if _is_for(record, settings, data_digest, out))
-    earlier = next(records, {})
+    interrupted, finished = (
+        record if _is_for(record, settings, out) else {}
+        for record in (interrupted_record(out), finished_record(out, data_digest))
+    )
+    earlier = interrupted or finished
     count = earlier.get("pairs", usable_pair_count(minutes, prod(proposal.sources[0].shape[1:]), device))
     project = _configure(
         proposal.with_data(partial(_with_few_pairs, count=count)), work_folder(out, "adapting")
@@ -111,10 +120,11 @@ def adapt(
         "recipe": model.model_dump(mode="json", exclude={"datasets": True, "training": {"init_from"}}),
         "data": data_digest,
         "pairs": count,
+        "roles": list(roles) if roles else None,
         "finish": corrected_command(Remedy({"minutes": SHORTEST_MINUTES})),
     }
 
-    with adaptation_folder(out, record, continues=bool(earlier)) as work:
+    with adaptation_folder(out, record, continues=bool(finished)) as work:
         name = ascii_name(out.name, "adapted")
         job = TrainingJob(work / "patches.zarr", model, name, work / "model", settings.device)
         stages = _Stages(project, proposal.model_name, job)
@@ -122,7 +132,7 @@ def adapt(
             with_user_paths(stages.user_paths()),
             rewrite_messages(lambda text: for_adaptation(text, record["finish"])),
         ):
-            stages.train(resumes=bool(earlier))
+            stages.train(resumes=bool(interrupted) and interrupted.get("roles") == record["roles"])
             stages.test()
     log_verdict(out)
 
@@ -146,9 +156,9 @@ def _options_of_init(
     )
 
 
-def _is_for(record: dict[str, Any], settings: Enhancement, data_digest: str, out: Path) -> bool:
+def _is_for(record: dict[str, Any], settings: Enhancement, out: Path) -> bool:
     """Return whether a record is that of the same request; the first releases recorded too little to tell."""
-    if "recipe" not in record or record.get("data", data_digest) != data_digest:
+    if "recipe" not in record:
         return False
     return parse_record(ResolvedSettings, record["settings"], out, StoreError).is_for(settings)
 
