@@ -112,8 +112,8 @@ def _contrast_ratio(scan: NDArray[np.float32], target: NDArray[np.float32]) -> f
 def _tile_spectra(image: NDArray[np.float32]) -> NDArray[np.complex64]:
     """Return the spectra (tile, y, x) of the tiles of an image."""
     rows, columns = (side // TILE_SIDE for side in image.shape)
-    tiles = image[: rows * TILE_SIDE, : columns * TILE_SIDE].reshape(rows, TILE_SIDE, columns, TILE_SIDE)
-    tiles = tiles.swapaxes(1, 2).reshape(-1, TILE_SIDE, TILE_SIDE)
+    grid = image[: rows * TILE_SIDE, : columns * TILE_SIDE].reshape(rows, TILE_SIDE, columns, TILE_SIDE)
+    tiles = grid.swapaxes(1, 2).reshape(-1, TILE_SIDE, TILE_SIDE)
     taper = np.sin(np.pi * (np.arange(TILE_SIDE) + 0.5) / TILE_SIDE)
     return np.asarray(scipy.fft.rfft2((tiles - tiles.mean((1, 2), keepdims=True)) * np.outer(taper, taper)))
 
