@@ -121,7 +121,7 @@ def _explain_failing_gpu(number: int) -> str | None:
 
 
 def explain_busy_gpu(number: int) -> str | None:
-    """Open an NVIDIA GPU for this process, and explain why that fails; return None if it works.
+    """Open an NVIDIA GPU for this process, and return an explanation if it is busy or full.
 
     A card in exclusive mode then admits no other process, so only one that will compute on it may ask.
     """
@@ -129,7 +129,8 @@ def explain_busy_gpu(number: int) -> str | None:
         torch.cuda.mem_get_info(number)
     except RuntimeError as error:
         cause = str(error).partition("\n")[0]
-        return f'GPU {number} cannot be opened ("{cause}"); wait for the programs that `nvidia-smi` lists'
+        if "busy or unavailable" in cause or ran_out_of_memory(error):
+            return f'GPU {number} cannot be opened ("{cause}"); wait for the programs that `nvidia-smi` lists'
     return None
 
 
