@@ -39,7 +39,7 @@ def split_unlike_images(config: Config, results: Path) -> Config:
         return config
     if taken := config.datasets.keys() & {name for images in parts.values() for name in images}:
         raise ConfigError(f"datasets.{min(taken)}: an image of another dataset gets this name; rename it")
-    datasets = {}
+    datasets: dict[str, Dataset] = {}
     for name, dataset in config.datasets.items():
         datasets |= parts[name] or {name: dataset}
     restorations = [

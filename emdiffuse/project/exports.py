@@ -106,7 +106,7 @@ def _image_names(writer: ResultWriter, dataset: Dataset, are_images: bool, count
     restored = writer.restored
     if dataset.pairs:
         inputs = open_volume(layout.registered_store(restored.parents[3], f"{restored.parts[-3]}/input"))
-        return [name.replace("/", "_") for name in (inputs.facts.alignment or {})["pairs"]]
+        return [name.replace("/", "_") for name in inputs.facts.as_json()["alignment"]["pairs"]]
     if dataset.part_of:
         return [restored.parts[-3].removeprefix(dataset.part_of + SEPARATOR)] * count
     source = parse_source(dataset.source or "")

@@ -74,7 +74,7 @@ class ResultWriter:
         return layout.export_folder(self.restored.parents[3], *self.restored.parts[-3:-1])
 
     def _earlier_files(self) -> list[Path]:
-        files = []
+        files: list[Path] = []
         for path in self._folder.glob("[!.]*"):
             is_folder_of_images = path.is_dir() and not (Manifest(path).is_ours or Manifest(path).history)
             files += path.glob("[!.]*") if is_folder_of_images else [path]

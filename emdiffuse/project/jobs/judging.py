@@ -186,14 +186,14 @@ class Judge:
         if name in self._given:
             found = fingerprint(job.rule, job.record) or ""
             return Receipt(__version__, {}, {}, {}, {}, found, found)
-        receipt = self._undone(name) or self._stored(name) or self._adoption.receipt(name)
+        if receipt := self._undone(name):
+            return receipt
+        receipt = self._stored(name) or self._adoption.receipt(name)
         # A store that stands in for lost raw data never gets another receipt, so its record counts.
-        found = fingerprint(job.rule, job.record) if job.is_final() and not self._undone(name) else None
-        return (
-            receipt._replace(result=found, token=found)
-            if receipt and found and found != receipt.result
-            else receipt
-        )
+        recorded = fingerprint(job.rule, job.record) if job.is_final() else None
+        if receipt and recorded and recorded != receipt.result:
+            return receipt._replace(result=recorded, token=recorded)
+        return receipt
 
     def undone(self) -> list[EarlierResult]:
         """Return the earlier results that count as current, because a change was undone."""

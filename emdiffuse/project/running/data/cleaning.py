@@ -151,7 +151,7 @@ class StoreCleaner:
                 raise StoreError(f"nothing was deleted, because of a change to {store}: {reason}", store)
             if not (store in unlisted or store in self._remains or store.name.startswith(TRASH_PREFIX)):
                 _require_deletable(store, remaking)
-        self._remove(stores, ClosedOrders(self.config, self.results))
+        self._remove(stores)
 
     def withdraw_exports(self) -> None:
         """Take what is no longer listed out of the folders that are handed over, as a run would."""
@@ -179,10 +179,11 @@ class StoreCleaner:
     def close_orders(self, paths: Sequence[Path]) -> None:
         """Delete some of the `closed_orders`, unless they have changed while the user was asked."""
         deletable = {store.path for store in self.closed_orders() if not store.kept}
-        self._remove([path for path in paths if path in deletable], ClosedOrders(self.config, self.results))
+        self._remove([path for path in paths if path in deletable])
 
-    def _remove(self, paths: Sequence[Path], orders: ClosedOrders) -> None:
+    def _remove(self, paths: Sequence[Path]) -> None:
         """Delete some paths, and the records of the datasets that then have no store, to free their names."""
+        orders = ClosedOrders(self.config, self.results)
         for path in progress(paths, len(paths), "deleting", "store"):
             remove(path.rename(path.with_name(f"{TRASH_PREFIX}{uuid.uuid4().hex}")))
         orders.forget()
@@ -196,14 +197,9 @@ class StoreCleaner:
         for folder in (acquired, registered, *pair_folders, patches):
             pattern = "[!.]*.zarr" if folder == patches else "[!.]*.ome.zarr"
             paths += sorted([*folder.glob(pattern), *folder.glob(f"{TRASH_PREFIX}*")])
-        for folders in (
-            "restored/*/*",
-            "restored/*/*/exported",
-            "restored/*/*/exported/*",
-            "withdrawn",
-            "withdrawn/*",
-        ):
+        for folders in ("restored/*", "restored/*/*/exported", "withdrawn"):
             paths += sorted(self.results.glob(f"{folders}/{TRASH_PREFIX}*"))
+            paths += sorted(self.results.glob(f"{folders}/*/{TRASH_PREFIX}*"))
         for folders in ("", "*/", "*/*/"):
             paths += sorted(layout.earlier_results(self.results).glob(f"{folders}{TRASH_PREFIX}*"))
         return paths
