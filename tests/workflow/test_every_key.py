@@ -47,7 +47,8 @@ THREADED = (
 def test_every_key_has_an_alternative_value():
     tables = {"datasets": DATASETS, "models": MODELS, "restorations": RESTORATIONS}
     known = {f"{section}.{key}" for section, table in tables.items() for key in table} | WHOLE.keys()
-    known |= {"datasets.group", "datasets.notes"}  # no result depends on them; see `test_handing_over`
+    # No result depends on these; see `test_handing_over`.
+    known |= {"datasets.group", "datasets.notes", "datasets.export", "datasets.part_of"}
     assert known <= set(KEYS)
     missing = [key for key in KEYS if key not in known and not key.startswith(HASHED)]
     assert not missing, "give each key a use and another value in `every_key`"
