@@ -28,7 +28,7 @@ from emdiffuse.models.retired import (
 )
 from emdiffuse.patches.provenance import patches_provenance
 from emdiffuse.project.jobs.job import Job, Settings, different_keys, flatten
-from emdiffuse.project.jobs.listing import JobList
+from emdiffuse.project.jobs.job_list import JobList
 from emdiffuse.project.jobs.receipts import Receipt, fingerprint
 from emdiffuse.project.patch_settings import model_with_patch_settings
 from emdiffuse.runtime.errors import EmdiffuseError

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from emdiffuse.config import layout
 from emdiffuse.project.jobs.job import Job
-from emdiffuse.project.jobs.listing import JobList
+from emdiffuse.project.jobs.job_list import JobList
 from emdiffuse.project.jobs.receipts import Receipt, read_receipt, receipt_file
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.additions import NO_GRID, json_or_empty

@@ -13,7 +13,7 @@ from typing import Literal, NamedTuple
 from emdiffuse.project.jobs.adoption import Adoption
 from emdiffuse.project.jobs.earlier import EarlierResult
 from emdiffuse.project.jobs.job import Job, different_keys
-from emdiffuse.project.jobs.listing import JobList
+from emdiffuse.project.jobs.job_list import JobList
 from emdiffuse.project.jobs.receipts import Receipt, fingerprint, read_receipt, receipt_file
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.version import __version__

@@ -16,22 +16,13 @@ from emdiffuse.project.export_names import pretrained_labels
 from emdiffuse.project.jobs import findings, keys
 from emdiffuse.project.jobs.begun_trainings import with_begun_trainings
 from emdiffuse.project.jobs.job import Command, Job, Settings
+from emdiffuse.project.jobs.job_list import JobList
+from emdiffuse.project.jobs.obstacles import StoreDependencies
 from emdiffuse.project.patch_settings import model_with_patch_settings
 from emdiffuse.project.running.data.keeping import RawData
-from emdiffuse.project.running.data.remaking import StoreDependencies
 from emdiffuse.restoration.planning.plan import marker_file
 from emdiffuse.training.provenance import UNFINISHED_MARKER, code_of
 from emdiffuse.writers.export_record import planned_path, spoilt_export
-
-
-class JobList(dict[str, Job]):
-    """The jobs of a project by their IDs, and what they were listed from."""
-
-    def __init__(self, project: Project, run: Path, raw: RawData) -> None:
-        self.project = project
-        self.run = run
-        self.raw = raw
-        self.results = raw.results
 
 
 def list_jobs(
@@ -43,13 +34,13 @@ def list_jobs(
     """
     raw = raw or RawData(project, run / layout.RESULTS)
     project = with_begun_trainings(project, run, is_retrained)
-    stages = _Stages(project, run, raw)
+    jobs = JobList(project, run, raw)
+    stages = _Stages(jobs)
     listed = [job for name in project.datasets for job in stages.dataset(name)]
     listed += [job for name in project.models for job in stages.model(name)]
     listed += [job for item in project.restorations for job in stages.restoration(item)]
     if project.restorations:
         listed.append(stages.report(listed))
-    jobs = JobList(project, run, raw)
     jobs.update((job.id, job) for job in listed)
     return jobs
 
@@ -71,11 +62,12 @@ def _shared(command: Command, *options: str) -> Callable[[str], Command]:
 class _Stages:
     """Describes the jobs of each dataset, model and restoration."""
 
-    def __init__(self, project: Project, run: Path, raw: RawData) -> None:
-        self.project = project
-        self.run = run
-        self.raw = raw
-        self.results = raw.results
+    def __init__(self, jobs: JobList) -> None:
+        self.project = project = jobs.project
+        self.run = jobs.run
+        self.raw = jobs.raw
+        self.results = jobs.results
+        self._jobs = jobs  # which are listed by the time that any of them is judged
         self.keys = keys.Keys(project)
         self._checksum = cache(findings.checksum)
         self._pretrained_labels = pretrained_labels(project)
@@ -481,7 +473,7 @@ class _Stages:
     @cached_property
     def _remaking(self) -> StoreDependencies:
         # Shards are not decoded, as this check is part of every run and no deletion depends on it.
-        return StoreDependencies(self.project, self.results.parent, decode=False)
+        return StoreDependencies(self._jobs, decode=False)
 
     def _converter(self, name: str) -> str:
         return f"{conversion_kind(self.project.datasets[name])}/{name}"

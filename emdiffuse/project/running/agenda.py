@@ -30,8 +30,8 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.version import __version__
 
 if TYPE_CHECKING:
+    from emdiffuse.project.jobs.job_list import JobList
     from emdiffuse.project.jobs.judging import Cause, Judge
-    from emdiffuse.project.jobs.listing import JobList
 
 FAR_FUTURE = 2**32
 """A modification time that is later than that of any result, even from a machine whose clock is ahead."""

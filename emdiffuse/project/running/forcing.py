@@ -22,7 +22,7 @@ from emdiffuse.project.faults import known_fault
 from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.jobs.orders import keep_foreign_outputs
 from emdiffuse.project.rules import PARENT_RULES
-from emdiffuse.project.running.data.remaking import StoreDependencies
+from emdiffuse.project.running.data.remaking import store_dependencies
 from emdiffuse.project.running.status.jobs import ScheduledJob, plan_path, with_dependents
 from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning.plan import read_plan
@@ -79,7 +79,7 @@ def require_remakable(jobs: list[ScheduledJob], config: Config, folder: Path) ->
     Call this before `discard_forced`, which would otherwise destroy the only copy of that result.
     """
     results = folder / layout.RESULTS
-    remaking = StoreDependencies(config, folder, must_be_identical=False)
+    remaking = store_dependencies(config, folder, must_be_identical=False)
     for job in jobs:
         # A rule that does only a part of the work, such as `align`, counts as the rule that finishes it.
         stage = PARENT_RULES.get(job.rule, job.rule)

@@ -8,8 +8,8 @@ from snakemake.logging import logger
 from emdiffuse.config import layout
 from emdiffuse.project.jobs.earlier import EarlierResult
 from emdiffuse.project.jobs.job import Job
+from emdiffuse.project.jobs.job_list import JobList
 from emdiffuse.project.jobs.judging import Judge
-from emdiffuse.project.jobs.listing import JobList
 from emdiffuse.project.jobs.receipts import read_receipt, receipt_file
 from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.runtime.errors import EmdiffuseError

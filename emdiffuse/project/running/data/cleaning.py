@@ -27,9 +27,10 @@ from emdiffuse.project.completion import Project
 from emdiffuse.project.delivery import hand_over
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.jobs.listing import list_jobs
+from emdiffuse.project.jobs.obstacles import StoreDependencies
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.data.remains import remains_of_changes
-from emdiffuse.project.running.data.remaking import StoreDependencies
+from emdiffuse.project.running.data.remaking import store_dependencies
 from emdiffuse.project.running.data.unlisted import (
     ClosedOrders,
     raw_data_loss,
@@ -82,7 +83,7 @@ class StoreCleaner:
         """Return all intermediate stores and unlisted results, and the remains of an interrupted cleaning."""
         reasons = dict(self._reasons_to_keep())
         named = self._named_inputs
-        remaking = StoreDependencies(self.config, self.folder)
+        remaking = store_dependencies(self.config, self.folder)
         stores = []
         for path in self._existing_stores():
             if path.name.startswith(TRASH_PREFIX):
@@ -144,7 +145,7 @@ class StoreCleaner:
             load_or_make_portrait(self.results, name)
 
         # Check again, as files may have changed while the user was asked for confirmation.
-        remaking = StoreDependencies(self.config, self.folder)
+        remaking = store_dependencies(self.config, self.folder)
         unlisted = {store.path: store.kept for store in self._unlisted()}
         for store in stores:
             if reason := unlisted.get(store):

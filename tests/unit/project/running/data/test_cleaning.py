@@ -11,6 +11,7 @@ from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.project.completion import Project
 from emdiffuse.project.jobs.judging import Judge
+from emdiffuse.project.jobs.obstacles import NO_TRANSFORMS_REASON
 from emdiffuse.project.running.data.cleaning import (
     TRASH_PREFIX,
     IntermediateStore,
@@ -18,7 +19,7 @@ from emdiffuse.project.running.data.cleaning import (
     format_cleaning_plan,
 )
 from emdiffuse.project.running.data.raw_inputs import RawInput
-from emdiffuse.project.running.data.remaking import NO_TRANSFORMS_REASON, StoreDependencies
+from emdiffuse.project.running.data.remaking import store_dependencies
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.manifest import write_manifest
 
@@ -152,10 +153,10 @@ def test_loss_of_raw_data_reaches_all_that_is_made_from_them(monkeypatch):
         layout.restored_store(RESULTS, "thin", "v"),
     ]
     others = [*stores_of("ap", ""), layout.model(Path(), "v"), layout.restored_store(RESULTS, "a", "m")]
-    identical = StoreDependencies(config, Path())
+    identical = store_dependencies(config, Path())
     assert {identical.obstacle(store) for store in affected} == {"it changed"}
     assert not any(identical.obstacle(store) for store in others)
-    assert not any(StoreDependencies(config, Path(), must_be_identical=False).obstacle(s) for s in affected)
+    assert not any(store_dependencies(config, Path(), must_be_identical=False).obstacle(s) for s in affected)
 
 
 def describe(store, **metadata):
@@ -177,17 +178,17 @@ def describe(store, **metadata):
 )
 def test_alignment_without_saved_transforms_cannot_be_repeated_exactly(store, metadata, is_unsaved):
     describe(store, **metadata)
-    obstacle = StoreDependencies(configured(), Path()).obstacle(store)
+    obstacle = store_dependencies(configured(), Path()).obstacle(store)
     assert obstacle == (NO_TRANSFORMS_REASON if is_unsaved else None)
-    assert StoreDependencies(configured(), Path(), must_be_identical=False).obstacle(store) is None
+    assert store_dependencies(configured(), Path(), must_be_identical=False).obstacle(store) is None
 
 
 def test_store_can_be_made_from_a_finished_one_whose_raw_data_have_changed(monkeypatch):
     monkeypatch.setattr(RawInput, "difference", lambda self: "it changed")
     describe(ACQUIRED)
-    assert StoreDependencies(configured(), Path(), decode=False).future_replacement(REGISTERED).loss is None
+    assert store_dependencies(configured(), Path(), decode=False).future_replacement(REGISTERED).loss is None
     (ACQUIRED / "zarr.json").rename(ACQUIRED / ".zarr.json.kept")
-    loss = StoreDependencies(configured(), Path(), decode=False).future_replacement(REGISTERED).loss
+    loss = store_dependencies(configured(), Path(), decode=False).future_replacement(REGISTERED).loss
     assert "it cannot be made again, because it changed" in str(loss)
 
 

@@ -41,8 +41,8 @@ from emdiffuse.project.running.data import losses, raw_inputs
 from emdiffuse.project.running.data.cleaning import TRASH_PREFIX, StoreCleaner
 from emdiffuse.project.running.data.keeping import RawData
 from emdiffuse.project.running.data.remaking import (
-    StoreDependencies,
     obstacle_to_repair,
+    store_dependencies,
     with_possible_remedy,
 )
 from emdiffuse.project.running.forcing import discard_forced, require_remakable
@@ -495,7 +495,7 @@ def test_each_store_needs_all_that_it_is_made_from():
     )
 
     def obstacles():
-        return list(map(StoreDependencies(Config.model_validate(values), Path()).obstacle, stores))
+        return list(map(store_dependencies(Config.model_validate(values), Path()).obstacle, stores))
 
     assert obstacles() == [None, None, "mask.tif is gone"]
     Path("moves.json").rename("mask.tif")
@@ -564,7 +564,7 @@ def test_nothing_relies_on_a_last_copy_with_a_changed_byte():
     purge(3, 9)
     flip(ACQUIRED / SHARD)
     assert "03.tif is gone" in kept()[REGISTERED]
-    assert StoreDependencies(configured(), Path(), decode=False).obstacle(REGISTERED) is None
+    assert store_dependencies(configured(), Path(), decode=False).obstacle(REGISTERED) is None
     assert obstacle_to_repair(RESTORED) is None  # since the registered store is a sound copy
     error = LostPartsError("a shard is lost", RESTORED)
     assert with_possible_remedy(error) is error
