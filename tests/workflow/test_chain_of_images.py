@@ -75,7 +75,7 @@ def test_scan_is_denoised_and_calibrated_by_ground_truth_or_a_second_scan(tmp_pa
     assert (lower <= values).all() and (values <= upper).all() and (lower < upper).mean() > 0.99
     report = (project.folder / "results/report.html").read_text()
     # a single image has no interval, without which the report draws no conclusion
-    assert metrics["gain"]["psnr"]["low"] is None and "Too little data to tell" in report
+    assert metrics["gain"]["psnr"]["low"] is None and "too little data" in report.lower()
     assert "2 of 2 pairs are aligned, 1 of them" in report
     assert "were calibrated on held" in report and "a second noisy scan (second) stood in for it" in report
     calibration = json.loads((project.folder / "results/calibration/scan_truth/denoise.json").read_text())

@@ -157,7 +157,7 @@ class PairImages(NamedTuple):
         if page is None:
             sides = open_sides(paths[0], paths[1], further, reading)
         else:
-            sides = Sides(*(open_pair_image(path, reading) for path in paths))
+            sides = Sides(open_pair_image(paths[0], reading), open_pair_image(paths[1], reading))
         sources = [sides.scan, sides.target]
         images = [_read_page(source, page or 0, reading) for source in sources]
         # Cut off the data bar (the microscope's strip of text). Both images lose the same fraction of their
