@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from emdiffuse.runtime.slurm import commands, temporary
-from emdiffuse.runtime.slurm.wrapping import ANSWERS_FILE, NOTES_VARIABLE, OWNER_VARIABLE, WAITING_SUFFIX
+from emdiffuse.runtime.slurm.wrapping import ANSWERS_FILE, NOTES_VARIABLE, OWNER_VARIABLE, WAITING_FOLDER
 
 SOUND_STATES = "PENDING,CONFIGURING,RUNNING,SUSPENDED,COMPLETING,COMPLETED"
 """The states of a job that has not failed."""
@@ -23,7 +23,7 @@ class Submission:
         self._arguments = arguments
         self._script = script
         self._notes = Path(os.environ[NOTES_VARIABLE])
-        self._note = self._notes / f"{os.getpid()}{WAITING_SUFFIX}"
+        self._note = self._notes / WAITING_FOLDER / str(os.getpid())
         self._pause = temporary.MIN_PAUSE_SECONDS
         parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
         for name in ("--job-name", "--comment", "--clusters"):
@@ -97,7 +97,7 @@ class Submission:
             self._note.write_text(error, encoding="utf-8")
             time.sleep(1)
             os.kill(int(os.environ[OWNER_VARIABLE]), 0)
-        self._notes.stat()
+        self._note.parent.stat()
         self._pause = min(self._pause + 1, temporary.MAX_PAUSE_SECONDS)
 
 

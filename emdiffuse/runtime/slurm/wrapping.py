@@ -2,8 +2,8 @@
 
 Snakemake's plugin and submitit both run ``sbatch`` once, and take any error for a failure of the job. So the
 folder ``wrappers`` is put first on PATH, and its ``sbatch`` runs `submitting`. That process shares a folder
-of *notes* with the run, and gives up when the folder is gone. The other wrappers make sure that the plugin
-sees the end of every job.
+of *notes* with the run. The other wrappers make sure that the plugin sees the end of every job, even after
+the run has stopped submitting.
 """
 
 import os
@@ -23,8 +23,8 @@ NOTES_VARIABLE = "EMDIFFUSE_SLURM_NOTES"
 PYTHON_VARIABLE = "EMDIFFUSE_SLURM_PYTHON"
 OWNER_VARIABLE = "EMDIFFUSE_SLURM_OWNER"
 """Has the number of the run's process."""
-WAITING_SUFFIX = ".waiting"
-"""Marks a note with the error for which a submission waits."""
+WAITING_FOLDER = "waiting"
+"""Has a note with the error for which each submission waits. They give up when this folder is gone."""
 ANSWERS_FILE = "answers"
 """The note with the answers of sbatch, and so with the numbers of the jobs that the run knows."""
 
@@ -44,6 +44,7 @@ class SlurmWrappers:
         # With a short MinJobAge, the plugin would turn to sacct, which needs accounting. It reads the first.
         (self._notes / "settings").write_text(f"MinJobAge = 24 hours\n{settings or ''}", encoding="utf-8")
         (self._notes / ANSWERS_FILE).touch()
+        (self._notes / WAITING_FOLDER).mkdir()
         variables = {
             "PATH": os.pathsep.join([str(commands.WRAPPERS), *os.get_exec_path()]),
             NOTES_VARIABLE: str(self._notes),
@@ -57,7 +58,7 @@ class SlurmWrappers:
     def errors(self) -> list[str]:
         """Return the errors for which submissions are waiting now."""
         errors = []
-        for note in self._notes.glob(f"*{WAITING_SUFFIX}"):
+        for note in self._notes.glob(f"{WAITING_FOLDER}/*"):
             with suppress(FileNotFoundError):
                 errors.append(note.read_text(encoding="utf-8"))
         return [error for error in errors if error]  # a note is empty while it is written
@@ -65,11 +66,12 @@ class SlurmWrappers:
     def stop(self) -> None:
         """Let the waiting submissions fail, and all later ones."""
         self._has_stopped.set()
-        shutil.rmtree(self._notes, ignore_errors=True)
+        shutil.rmtree(self._notes / WAITING_FOLDER, ignore_errors=True)
 
     def close(self) -> None:
         """Stop, and restore the environment."""
         self.stop()
+        shutil.rmtree(self._notes, ignore_errors=True)
         for name in (NOTES_VARIABLE, PYTHON_VARIABLE, OWNER_VARIABLE):
             os.environ.pop(name, None)
         os.environ.update(self._earlier_values)

@@ -145,6 +145,16 @@ def test_plugin_sees_the_end_of_every_job(slurm, monkeypatch):
         assert states(job_status_query.query_job_status_squeue) == expected
 
 
+def test_run_that_submits_no_more_still_sees_the_end_of_its_jobs(slurm):
+    install("scontrol", "echo 'MinJobAge = 5 sec'")
+    install("squeue", "true")
+    with closing(SlurmWrappers(print)) as wrappers:
+        subprocess.run(["sbatch", "job.sh"], check=True, capture_output=True)
+        wrappers.stop()  # as after SIGTERM, on which Snakemake waits for its jobs
+        assert job_status_query.should_recommend_squeue_status_command()
+        assert states(job_status_query.query_job_status_squeue) == {"8": "UNKNOWN"}
+
+
 def test_plugin_stays_with_squeue_and_understands_sacct_if_the_user_prefers_that(slurm):
     install("scontrol", "echo 'MinJobAge = 5 sec'")
     install("sacct", "echo '7|CANCELLED by 1000'; echo '8|NODE_FAIL'")
