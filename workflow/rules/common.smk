@@ -134,5 +134,5 @@ def launch_options(wildcards, resources, threads):
     request = shlex.quote(json.dumps(SCHEDULING.training_request(resources, threads)))
     launcher = f"--launcher {resources.launcher} --resources {request}"
     has_none = not (gpu_count(resources) or "--gpus" in request)
-    device = " --device cpu" if has_none and SCHEDULING.site_lists_gpus else ""
+    device = " --device cpu" if has_none and not SCHEDULING.may_take_any_gpu else ""
     return launcher + device + gpu_option(resources)

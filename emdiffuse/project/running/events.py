@@ -474,7 +474,7 @@ class MainProcessListener(EventListener):
             self._start()
         if jobs:
             # Evaluate these cached properties now, which adds their values to the snapshot that jobs read.
-            self.scheduling.workload, self.scheduling.gpus, self.scheduling.site_lists_gpus  # noqa: B018
+            self.scheduling.workload, self.scheduling.gpus, self.scheduling.may_take_any_gpu  # noqa: B018
         self.invocation.snapshot.save()
         if not jobs:
             return

@@ -111,14 +111,16 @@ class Scheduling:
         return {rule: counts.get(rule, 1) for rule in self.gpu_rules}
 
     @cached_property
-    def site_lists_gpus(self) -> bool:
-        """Whether SLURM hands out the GPUs. If not, the `GPU_RULES` take any that their node has."""
-        return bool(self._frozen("lists GPUs", lambda: self.destinations.chooser("restore").site.has_gpus))
+    def may_take_any_gpu(self) -> bool:
+        """Whether the `GPU_RULES` take any GPU of their node, as SLURM lists none; `gpu: 0` forbids it."""
+        is_wanted = self.invocation.default_resources.get("gpu") != "0"
+        site = self.destinations.chooser("restore").site
+        return bool(self._frozen("takes any GPU", lambda: is_wanted and not site.has_gpus))
 
     def hide_foreign_gpus(self, rules: Iterable[str]) -> None:
         """Keep the jobs of some rules off the node's GPUs, if this SLURM job was given none."""
         has_none = "SLURM_JOB_ID" in os.environ and "SLURM_JOB_GPUS" not in os.environ
-        if has_none and (self.site_lists_gpus or set(rules).isdisjoint(GPU_RULES)):
+        if has_none and (not self.may_take_any_gpu or set(rules).isdisjoint(GPU_RULES)):
             os.environ["CUDA_VISIBLE_DEVICES"] = ""
 
     def memory(self, rule: str, wildcards: Mapping[str, str], attempt: int, as_given: bool = False) -> int:

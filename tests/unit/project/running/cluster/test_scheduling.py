@@ -204,6 +204,12 @@ def test_job_without_a_gpu_sees_none_unless_it_needs_one_that_the_site_does_not_
     assert (os.environ.get("CUDA_VISIBLE_DEVICES") == "") == is_hidden
 
 
+def test_default_of_no_gpu_also_holds_where_the_site_lists_none(schedule, monkeypatch):
+    monkeypatch.setattr(os, "environ", {"SLURM_JOB_ID": "7"})
+    schedule(partitions=[CPU], default_resources={"gpu": "0"}).hide_foreign_gpus(["restore"])
+    assert os.environ["CUDA_VISIBLE_DEVICES"] == ""
+
+
 @pytest.mark.parametrize(("settings", "gpus"), [({"limits": {"gpu": "2"}}, ["--gpus=1"]), ({}, [])])
 def test_check_counts_against_the_gpus_of_a_workstation(schedule, settings, gpus):
     requests = schedule(submits=False, may_submit=False, is_for_slurm=False, **settings)
