@@ -3,6 +3,7 @@
 Conventions
 -----------
 * A GPU is used only if the installed PyTorch has kernels for its generation ("compute capability").
+* A SLURM job that was given no GPU takes none by itself, although most sites let it see those of its node.
 * A GPU is *busy* if it cannot be opened, because it is full, or in exclusive mode and taken.
 * One thread at a time runs networks on a GPU (`device_lock`).
 * On an Apple GPU, only the networks run; all other work stays on the CPU (`RestorationModel.working_device`).
@@ -15,6 +16,7 @@ import re
 import threading
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import cache
 from typing import Any
 
 import numpy as np
@@ -26,6 +28,7 @@ from emdiffuse.core.devices import to_device
 from emdiffuse.models.cuda_builds import GpuInfo, driver_version, query_first_gpu
 from emdiffuse.runtime.errors import AccessError, ConfigError
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.slurm.site import query_site
 from emdiffuse.runtime.status import REPEAT_IN_WORKFLOW_LOG
 
 _OUT_OF_MEMORY_PATTERN = re.compile(
@@ -79,7 +82,19 @@ def _require_nvidia_gpu(device: str, number: int) -> None:
 
 def usable_gpus() -> list[int]:
     """Return the numbers of the NVIDIA GPUs that PyTorch can use."""
+    if _sees_gpus_of_others():
+        return []
     return [number for number in range(_gpu_count()) if explain_unusable_gpu(number) is None]
+
+
+def _sees_gpus_of_others() -> bool:
+    is_without_gpu = "SLURM_JOB_ID" in os.environ and os.environ.keys().isdisjoint(GPU_VARIABLES)
+    return is_without_gpu and _gpu_count() > 0 and _slurm_lists_gpus()
+
+
+@cache
+def _slurm_lists_gpus() -> bool:
+    return query_site().has_gpus
 
 
 def _gpu_count() -> int:
@@ -113,6 +128,8 @@ def require_usable_gpu() -> None:
 
 
 def _explain_missing_gpu() -> str | None:
+    if _sees_gpus_of_others():
+        return "this SLURM job was given none; request one with `--gpus=1`"
     return _explain_failing_gpu(0) if _gpu_count() else _explain_invisible_gpu()
 
 

@@ -36,7 +36,7 @@ def machine(monkeypatch):
     monkeypatch.setattr(torch.backends.mps, "is_available", lambda: machine.apple)
     monkeypatch.setattr(devices, "driver_version", lambda: "580.1")
     monkeypatch.setattr(devices, "query_first_gpu", lambda: None)
-    for name in devices.GPU_VARIABLES:
+    for name in (*devices.GPU_VARIABLES, "SLURM_JOB_ID"):
         monkeypatch.delenv(name, raising=False)
     return machine
 
@@ -96,6 +96,25 @@ def test_unusable_gpu_is_reported_once_or_stops_the_job(machine, caplog):
     assert caplog.text.count("cannot use the card 0") == 1
     with pytest.raises(AccessError, match="cannot use the card 0"):
         devices.require_usable_gpu()
+
+
+@pytest.mark.parametrize(
+    ("variables", "is_listed", "resolved"),
+    [
+        (["SLURM_JOB_ID"], True, "cpu"),
+        (["SLURM_JOB_ID"], False, "cuda"),
+        (["SLURM_JOB_ID", "SLURM_STEP_GPUS"], True, "cuda"),
+        ([], True, "cuda"),
+    ],
+)
+def test_slurm_job_takes_no_gpu_that_it_was_not_given(machine, monkeypatch, variables, is_listed, resolved):
+    machine.gpus = [(8, 6)] * 2
+    monkeypatch.setattr(devices, "_slurm_lists_gpus", lambda: is_listed)
+    for name in variables:
+        monkeypatch.setenv(name, "1")
+    with claimed_devices("auto", 1) as (claimed,):
+        assert devices.resolve_device(claimed).startswith(resolved)
+    assert bool(machine.opened) == (resolved == "cuda")
 
 
 def test_busy_gpu_is_passed_over_and_only_the_chosen_one_is_opened(machine, caplog):
