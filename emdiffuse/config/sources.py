@@ -272,7 +272,14 @@ def names_file(source: str, file: Path) -> bool:
 
     A relative source may also have been found beside the configuration, if the file is gone.
     """
-    location = Path(os.path.normpath(parse_source(source).path))
+    text = parse_source(source).path
+    if inner := _HDF5_WITH_SLASH.match(text):  # `parse_source` sees this only while the file exists
+        text = inner[1]
+    expanded = os.path.expanduser(os.path.expandvars(text))  # noqa: PTH111 (the user may be unknown)
+    return any(_names_path(Path(os.path.normpath(reading)), file) for reading in {text, expanded})
+
+
+def _names_path(location: Path, file: Path) -> bool:
     paths = [Path(os.path.normpath(path)) for path in (file, *file.parents[:-1])]
     if location.resolve() in (path.resolve() for path in paths):
         return True

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from emdiffuse.config import sources
-from emdiffuse.config.sources import parse_source, pattern_for, source_files, without_wildcards
+from emdiffuse.config.sources import names_file, parse_source, pattern_for, source_files, without_wildcards
 from emdiffuse.runtime.errors import DataError
 
 
@@ -104,3 +104,8 @@ def test_file_urls_of_windows_name_a_drive_or_a_server(monkeypatch):
     monkeypatch.setattr(sources, "WINDOWS", True)
     paths = [parse_source(f"file://{rest}").path for rest in ("/C:/a.mrc", "server/a.mrc", "/a.mrc")]
     assert paths == ["C:/a.mrc", "//server/a.mrc", "/a.mrc"]
+
+
+@pytest.mark.parametrize("source", ["raw/a.h5", "raw/a.h5:/data", "raw/a.h5/data", "raw", "raw/*.h5"])
+def test_source_names_its_file_even_if_that_is_gone(source):
+    assert names_file(source, Path("raw/a.h5")) and not names_file(source, Path("other/a.h5"))
