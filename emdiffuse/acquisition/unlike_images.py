@@ -5,7 +5,7 @@ key `part_of` names the entry of the folder. Only the headers of the files are r
 """
 
 import os
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from glob import escape
@@ -20,6 +20,8 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.separate_images import are_separate_images
 from emdiffuse.readers.series import require_same_format
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError
+from emdiffuse.runtime.files.additions import json_or_empty
+from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.progress import silence_logging
 from emdiffuse.stores.provenance import SourceFile, digest, file_sha256, recorded_sources
@@ -50,6 +52,18 @@ def split_unlike_images(config: Config, results: Path) -> Config:
     return config.but(datasets=datasets, restorations=tuple(restorations))
 
 
+def record_images(config: Config, results: Path) -> None:
+    """Record which images each folder has, and for which group, since their files may later be archived."""
+    folders = defaultdict(list)
+    for name, dataset in config.datasets.items():
+        if dataset.part_of:
+            folders[dataset.part_of].append(name)
+    for folder, names in folders.items():
+        listing = {"group": config.datasets[names[0]].group, "images": names}
+        if json_or_empty(layout.listed_images(results, folder)) != listing:
+            write_json(layout.listed_images(results, folder), listing)
+
+
 def _may_be_split(dataset: Dataset) -> bool:
     source = parse_source(dataset.source or "")
     is_series = (
@@ -74,13 +88,26 @@ def _parts(name: str, dataset: Dataset, results: Path) -> dict[str, Dataset]:
 
     # An image keeps its result if its file was archived, but not if that was only renamed.
     new = [file for file in files if str(file) not in earlier]
-    gone = [source for source in earlier.values() if not Path(source.path).exists()]
+    kept = _kept_files(name, dataset, results, is_empty=not files)
+    gone = [earlier[path] for path in earlier.keys() & kept if not Path(path).exists()]
     renamed = set(map(file_sha256, new)) if gone else set()
     files = sorted({*files, *(Path(source.path) for source in gone if source.sha256 not in renamed)})
     if not files:
         return {}
     entries = (dataset.but(source=str(file), images=True, part_of=name) for file in files)
     return dict(zip(_part_names(name, files), entries, strict=True))
+
+
+def _kept_files(name: str, dataset: Dataset, results: Path, is_empty: bool) -> set[str]:
+    """Return the files whose images stay in a folder's dataset even if they are gone: those of the last run.
+
+    But a folder that has files for another group holds a new order, which inherits nothing.
+    """
+    last = json_or_empty(layout.listed_images(results, name))
+    if last and last.get("group") != dataset.group and not is_empty:
+        return set()
+    patterns = map(escape, last.get("images", ())) if last else [escape(name) + SEPARATOR + "*"]
+    return {source.path for pattern in patterns for source in _recorded(results, pattern)}
 
 
 def _files_of(source: str) -> list[Path]:

@@ -314,8 +314,8 @@ def clean(
         if not dry_run:
             hold_lock(Path.cwd())
         cleaning = StoreCleaner(config, run)
-        if not dry_run:
-            cleaning.withdraw_exports()
+        for line in () if dry_run else cleaning.withdraw_exports():
+            echo(line)
         stores = cleaning.closed_orders() if orders else cleaning.stores()
         echo(format_cleaning_plan(stores))
         unneeded = [store.path for store in stores if not store.kept]

@@ -194,6 +194,11 @@ def earlier_results(results: Path) -> Path:
     return results / ".earlier"
 
 
+def listed_images(results: Path, dataset: str) -> Path:
+    """Return the file with the group and the images that a folder of unlike images had in the last run."""
+    return receipts(results) / "images" / f"{dataset}.json"
+
+
 def receipts(results: Path) -> Path:
     """Return the folder with the receipt of each finished job, in one subfolder per stage."""
     return results / "receipts"

@@ -4,39 +4,43 @@ from collections import defaultdict
 from collections.abc import Collection
 from pathlib import Path
 
+from emdiffuse.acquisition.unlike_images import record_images
 from emdiffuse.config import Restoration, layout
 from emdiffuse.evaluation.report.handing_over import Delivery, folder_contents
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.writers.export_record import export_of, migrate_export
-from emdiffuse.writers.sent_folders import SentFolders
+from emdiffuse.writers.sent_folders import SentFolders, published_columns
 
 
 def hand_over(
-    judge: Judge, done: Collection[str] = (), refused: Collection[str] = ()
+    judge: Judge, done: Collection[str] = (), refused: Collection[str] = (), spared: Collection[str] = ()
 ) -> tuple[list[str], list[str]]:
     """Bring the folders of all groups up to date; return lines on what there is to send, and any errors.
 
     * done: the keys of the restorations that were exported after the `judge` had judged them.
     * refused: those whose specimens refuse their model, so that other weights made their earlier exports.
+    * spared: the groups whose folders are left as they are.
     """
     config = judge.jobs.project
     results = judge.jobs.results
+    record_images(config, results)
     groups = defaultdict(list)
     is_complete: dict[Path, bool] = {}  # for each thing that is sent: the folder of a group, or else a result
     for item in config.exported_restorations:
         delivery = Delivery(item, None) if item.key in refused else _delivery(judge, item, item.key in done)
         group = config.datasets[item.dataset].group or ""
         groups[group].append(delivery)
-        if name := group or (delivery.export and delivery.export.path.name):
+        if group not in spared and (name := group or (delivery.export and delivery.export.path.name)):
             sent = layout.delivery_folder(results) / name
             is_complete[sent] = is_complete.get(sent, True) and not delivery.is_missing
 
     wanted = {group: folder_contents(config, results, group, members) for group, members in groups.items()}
-    folders = SentFolders(results, wanted, config.published_notes)
+    columns = published_columns(results) if spared else config.published_notes
+    folders = SentFolders(results, wanted, columns)
     errors = []
-    for group in folders.groups:
+    for group in (group for group in folders.groups if group not in spared):
         try:
             folders.build(group)
         except (OSError, EmdiffuseError) as error:

@@ -20,6 +20,11 @@ def startup_notices(project: Project, results: Path) -> Iterator[str]:
             f"Left out, as no restoration or model uses these datasets: {names}. Add them to the `datasets` "
             "of a model, or to `restorations`."
         )
+    yield from column_notices(project, results)
+
+
+def column_notices(project: Project, results: Path) -> Iterator[str]:
+    """Yield a warning if the pages are about to show columns of the sheet for the first time."""
     published = published_columns(results)
     if columns := [f"'{column}'" for column in project.published_notes if column not in published]:
         yield (

@@ -26,14 +26,18 @@ from emdiffuse.runtime.files.leftovers import remove_leftovers
 from emdiffuse.runtime.files.links import link_tree
 from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, Manifest, write_checksums
 from emdiffuse.runtime.files.moving import move, move_aside, remove
+from emdiffuse.runtime.files.permissions import copy_permissions, copy_permissions_within, inherit_group
 from emdiffuse.runtime.files.replacing import foreign_content
 from emdiffuse.stores.provenance import digest
 from emdiffuse.writers import WRITING_ACTIVITY
 from emdiffuse.writers.export_record import PAGE_MARK
 from emdiffuse.writers.export_stamps import exported_result
+from emdiffuse.writers.stamps import lacks_files_of
 
 Contents = dict[Path, Path | str]
 """The export, or the text of the page or table, that belongs at each path within a folder."""
+STAGING_NAME = "new"
+"""The name of the temporary folder through which files enter a folder, and leave it."""
 
 
 class SentFolders:
@@ -61,22 +65,27 @@ class SentFolders:
 
     @property
     def groups(self) -> list[str]:
-        """The present and the earlier groups. Other folders are the user's, even if they hold exports."""
+        """The earlier and the present groups. Other folders are the user's, even if they hold exports.
+
+        The earlier ones come first, as a disk that ignores case may have one folder for two of them.
+        """
         indexes = layout.delivery_folder(self.results).glob(f"[!.]*/{layout.INDEX_NAME}.html")
         indexed = (index.parent.name for index in indexes if _is_page(index))
-        return sorted({"", *self.wanted, *self._saved.get("folders", ()), *indexed})
+        earlier = {*self._saved.get("folders", ()), *indexed} - {"", *self.wanted}
+        return ["", *sorted(earlier), *sorted(self.wanted.keys() - {""})]
 
     def build(self, group: str) -> None:
         """Bring a folder up to date. One that is so already is not touched."""
         folder = layout.delivery_folder(self.results, group)
         identities = self._identities.get(group, {})
+        wanted = self.wanted.get(group, {})
         recorded = {Path(name): text for name, text in self._saved.get("folders", {}).get(group, {}).items()}
         present = {
             name
             for name, identity in identities.items()
-            if _holds(folder / name, identity, recorded.get(name))
+            if _holds(folder / name, identity, recorded.get(name)) or _is_link(folder / name, wanted[name])
         }
-        arriving = {name: self.wanted[group][name] for name in identities.keys() - present}
+        arriving = {name: wanted[name] for name in identities.keys() - present}
         leaving = sorted(set(self._own_entries(folder, recorded, identities)) - present)
 
         if (arriving or leaving) and folder.exists() and not os.access(folder, os.W_OK):
@@ -86,7 +95,7 @@ class SentFolders:
             return
         if arriving or leaving:
             for name in leaving:
-                if not self._is_spare(folder / name, name, recorded.get(name), is_replaced=name in arriving):
+                if not self._is_spare(folder / name, name, recorded.get(name), arriving.get(name)):
                     self.withdrawn.append(
                         keep_copy(folder / name, layout.withdrawn_folder(self.results) / name)
                     )
@@ -116,14 +125,19 @@ class SentFolders:
                     yield name
 
     def _is_ours(self, path: Path, is_announced: bool) -> bool:
+        if path.match(f".{STAGING_NAME}.partial-*"):  # no other run is active, so a killed one has left it
+            return True
         is_table = path.match(f"{layout.MEASURED_PREFIX}*.csv")
         if is_announced or is_table or path.match(f".*.{WRITING_ACTIVITY}"):
             return Manifest(path).is_ours
         return _is_page(path) or bool(exported_result(self.results, path))
 
-    def _is_spare(self, path: Path, name: Path, recorded: str | None, is_replaced: bool) -> bool:
+    def _is_spare(self, path: Path, name: Path, recorded: str | None, successor: Path | str | None) -> bool:
         """Return whether something is unfinished, or else is unedited and has a successor or a copy."""
         identity = _identity(path)
+        is_replaced = successor is not None
+        if isinstance(successor, Path):  # an export may be the last copy of some raw files
+            is_replaced = not lacks_files_of(Manifest(successor).history, Manifest(path).history)
         is_renewed = path.suffix == ".html" and (name in self._names or path.stem == layout.INDEX_NAME)
         lives_on = is_replaced or is_renewed or identity in self._delivered
         is_as_recorded = recorded == identity if recorded or path.suffix == ".csv" else True
@@ -148,12 +162,20 @@ def published_columns(results: Path) -> list[str]:
 
 def _exchange(folder: Path, arriving: Contents, leaving: Collection[Path], in_place: bool) -> None:
     """Replace a folder by one with some new files, and without some others."""
-    with scratch_folder(folder / "new") as new:
+    with scratch_folder(folder / STAGING_NAME) as staging:
         for name, source in arriving.items():
-            _write(source, new / name)
+            _write(source, staging / name)
+            inherit_group(folder, staging / name)
+            earlier = folder / name
+            if name in leaving and earlier.exists() and earlier.is_dir() == (staging / name).is_dir():
+                copy_permissions(earlier, staging / name)
+                copy_permissions_within(earlier, staging / name)
         with draft_of(folder, in_place) as draft:
-            for name in leaving:
-                remove(draft / name)
+            # A store that was deleted halfway would no longer be known as ours, so it leaves all at once.
+            trash = draft / staging.name / ".trash"
+            trash.mkdir()
+            for number, name in enumerate(leaving):
+                move(draft / name, trash / str(number), output=folder / name)
             for parent in {draft / name.parent for name in leaving} - {draft}:
                 with suppress(OSError):
                     parent.rmdir()
@@ -161,7 +183,8 @@ def _exchange(folder: Path, arriving: Contents, leaving: Collection[Path], in_pl
                 if os.path.lexists(draft / name):
                     move_aside(draft / name)
                 (draft / name).parent.mkdir(exist_ok=True)
-                move(draft / new.name / name, draft / name)
+                move(draft / staging.name / name, draft / name)
+            remove(trash)
     with suppress(OSError):
         folder.rmdir()
 
@@ -182,6 +205,11 @@ def _identity(source: Path | str) -> str:
 def _holds(path: Path, identity: str, recorded: str | None) -> bool:
     """Return whether a path holds the whole of what has an identity, or what the user has made of that."""
     return path.exists() and (recorded or _identity(path)) == identity and not Manifest(path).missing()
+
+
+def _is_link(path: Path, source: Path | str) -> bool:
+    """Return whether a path is another name of an export, which a user may have saved anything over."""
+    return isinstance(source, Path) and path.exists() and source.exists() and path.samefile(source)
 
 
 def _write(source: Path | str, path: Path) -> None:

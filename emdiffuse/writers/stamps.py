@@ -189,6 +189,14 @@ def is_made_from_content(history: str, checksums: Sequence[str]) -> bool:
     return any(_content_digest(checksums[start : start + int(count)]) == content for start in starts)
 
 
+def lacks_files_of(history: str, earlier: str) -> bool:
+    """Return whether an output may lack some of the series of files that an `earlier` one was made from."""
+    new, old = parse_stamp(history), parse_stamp(earlier)
+    has_grown = new.files > old.files and new.names[:1] == old.names[:1]
+    is_same = (new.files, new.names) == (old.files, old.names) or new.content == old.content != ""
+    return bool(old.names) and not (has_grown or is_same)
+
+
 def _content_digest(checksums: Sequence[str]) -> str:
     """Return the number of some files, the start of the first checksum, and a digest of all checksums."""
     return f"{len(checksums)}-{checksums[0][:6]}-{digest(list(checksums))[:16]}" if checksums else ""

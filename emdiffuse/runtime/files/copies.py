@@ -19,8 +19,9 @@ def link_into_place(source: Path, target: Path) -> None:
 
 def keep_copy(source: Path, target: Path) -> Path:
     """Replicate a file or a folder at `target`, or under the next free name, unless it is there already."""
-    if is_copy(target, source):
-        return target
+    for kept in (target, *target.parent.glob("*-earlier-*")):
+        if kept.name.startswith(target.name.partition(".")[0]) and is_copy(kept, source):
+            return kept
     free = earlier_name(target) if os.path.lexists(target) else target
     link_into_place(source, free)
     return free

@@ -102,6 +102,15 @@ def copy_permissions_within(earlier: Path, new: Path) -> None:
             copy_permissions(example, path)
 
 
+def inherit_group(folder: Path, path: Path) -> None:
+    """Give a hard link, or a folder of them, the group that new files get in a folder with the setgid bit."""
+    status = folder.stat()
+    if status.st_mode & stat.S_ISGID:
+        for entry in (path, *path.rglob("*")):
+            with suppress(OSError):  # the user is no member of that group
+                os.chown(entry, -1, status.st_gid, follow_symlinks=False)
+
+
 def hide_like(output: Path, work: Path) -> None:
     """Close a temporary file or folder to all who may not read the output that is about to be replaced."""
     with suppress(OSError):  # there is no such output

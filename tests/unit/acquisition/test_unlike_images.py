@@ -1,5 +1,6 @@
 """A folder of images that do not fit into one store becomes a dataset for each of them."""
 
+import shutil
 from pathlib import Path
 
 import imagecodecs
@@ -8,7 +9,8 @@ import pytest
 import simulated
 import tifffile
 
-from emdiffuse.acquisition.unlike_images import split_unlike_images
+from emdiffuse.acquisition.unlike_images import record_images, split_unlike_images
+from emdiffuse.cli import stages
 from emdiffuse.config import layout, validate
 
 IMAGE = simulated.tissue()[0, :64, :64]
@@ -32,7 +34,7 @@ def save(name, values=IMAGE, pixel=8):
 def split(**keys):
     values = {"datasets": {"scans": {"source": "scans", **keys}}}
     values["restorations"] = [{"dataset": "scans", "sampler": {"strength": 0.5}}]
-    return split_unlike_images(validate(values), layout.RESULTS)
+    return split_unlike_images(validate(values, require_raw=False), layout.RESULTS)
 
 
 @pytest.mark.parametrize(
@@ -53,6 +55,31 @@ def test_each_unlike_image_gets_a_dataset_with_the_settings_of_its_folder(name, 
     assert {item.dataset: item.sampler.strength for item in config.restorations} == dict.fromkeys(
         config.datasets, 0.5
     )
+
+
+def run(group):
+    """Leave a store of each image where a run leaves its result, and return the names of the images."""
+    config = split(images=True, group=group)
+    for name, dataset in config.datasets.items():
+        if not (store := layout.restored_store(layout.RESULTS, name, "m")).exists():
+            stages.acquire(name, store, dataset.for_conversion())
+    record_images(config, layout.RESULTS)
+    return {Path(dataset.source).stem for dataset in config.datasets.values()}
+
+
+def test_archived_images_stay_in_their_order_and_reach_no_later_one():
+    save("b.tif", IMAGE[:40])
+    assert run("meier") == {"a", "b"}
+    Path("scans/b.tif").rename("scans/c.tif")
+    assert run("meier") == run("meier") == {"a", "c"}
+    Path("scans/a.tif").unlink()
+    assert run("meier") == {"a", "c"}
+
+    Path("scans/c.tif").unlink()
+    save("d.tif", IMAGE[20:])
+    assert run("rossi") == run("rossi") == {"d"}
+    shutil.rmtree("scans")
+    assert run("rossi") == run("rossi lab") == {"d"}
 
 
 def test_like_images_stay_together():

@@ -1,5 +1,6 @@
 """The folders that are handed over follow from the configuration, and nothing is destroyed for that."""
 
+import errno
 import os
 import random
 import shutil
@@ -16,6 +17,8 @@ from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.project.notices import startup_notices
 from emdiffuse.project.running.data.cleaning import StoreCleaner, format_cleaning_plan
+from emdiffuse.runtime import system
+from emdiffuse.runtime.files import leftovers
 from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.export_record import read_export
 
@@ -188,6 +191,92 @@ def test_protected_folder_is_an_error_only_if_it_must_change(monkeypatch):
     assert contents(EXPORTED / "meier") == before and contents(EXPORTED / "rossi").keys() == FILES
 
 
+@pytest.mark.parametrize("source", ["$RAW/stack", "~/stack"])
+def test_archived_source_is_recognised_however_it_is_written(source, monkeypatch):
+    for variable in ("RAW", "HOME"):
+        monkeypatch.setenv(variable, str(Path.cwd()))
+    hand_over(in_group("meier"))
+    shutil.rmtree("stack")
+    hand_over(in_group("meier", source=source))
+    assert contents(EXPORTED / "meier").keys() == FILES
+
+
+def test_nothing_stays_with_the_wrong_group_after_a_kill_on_a_simple_file_system(monkeypatch):
+    def refuse(*paths, **options):
+        raise OSError(errno.ENOTSUP, "no hard links")
+
+    def delete_halfway(folder, **options):
+        for file in Path(folder).rglob("*"):
+            if file.name.startswith(".") or file.name == "zarr.json":
+                file.is_file() and file.unlink()
+        raise SystemExit
+
+    monkeypatch.setattr(os, "link", refuse)
+    monkeypatch.setattr(system, "exchange_paths", lambda *paths: False)
+    hand_over(in_group("meier", "ome-zarr"))
+    with monkeypatch.context() as patch, pytest.raises(SystemExit):
+        patch.setattr(leftovers, "_machine_id", lambda: "abcdef")  # the next run is on another login node
+        patch.setattr(shutil, "rmtree", delete_halfway)
+        direct_project.build_folders(in_group("rossi", "ome-zarr"))
+    assert not hand_over(in_group("rossi", "ome-zarr"))
+    assert not (EXPORTED / "meier").exists() and (EXPORTED / "rossi/a-m.ome.zarr").is_dir()
+
+
+def test_file_that_is_saved_during_the_exchange_stays(monkeypatch):
+    hand_over(in_group("meier"))
+    letter = EXPORTED / "meier/letter.txt"
+    exchange = system.exchange_paths
+
+    def save_and_exchange(draft, folder):
+        if folder.name == "meier":
+            letter.write_text("Dear colleagues")
+        return exchange(draft, folder)
+
+    monkeypatch.setattr(system, "exchange_paths", save_and_exchange)
+    hand_over(in_group("meier", notes={"order": "7"}))
+    assert contents(letter.parent).keys() == {*FILES, letter.name}
+
+
+def test_export_that_another_program_has_saved_over_is_left_alone():
+    hand_over(in_group("meier"))
+    file = EXPORTED / "meier/a-m.tif"
+    tifffile.imwrite(file, direct_project.scan(0))
+    before = file.parent.stat()
+    direct_project.build_folders(in_group("meier"))
+    assert os.path.samestat(file.parent.stat(), before) and not WITHDRAWN.exists()
+
+
+def test_measured_slices_that_are_a_last_copy_are_withdrawn():
+    hand_over(in_group("meier"))
+    measured = (EXPORTED / "meier/measured-a.tif").read_bytes()
+    for folder in ("acquired", "registered", "restored", "excerpts"):
+        shutil.rmtree(RESULTS / folder, ignore_errors=True)
+    (EXPORTED / "meier/a-m.tif").unlink()
+    shutil.rmtree("stack")
+    direct_project.save(20, 21, 22)
+    direct_project.run()
+    hand_over(in_group("meier"))
+    assert (WITHDRAWN / "measured-a.tif").read_bytes() == measured
+
+
+def test_renewed_page_keeps_its_permissions():
+    hand_over(in_group("meier"))
+    page = EXPORTED / "meier/a-m.html"
+    page.chmod(0o640)
+    hand_over(in_group("meier", notes={"Genotype": "mutant"}))
+    assert "mutant" in page.read_text() and page.stat().st_mode & 0o777 == 0o640
+
+
+def test_exports_get_the_group_of_a_setgid_folder():
+    groups = {4321} if os.geteuid() == 0 else set(os.getgroups()) - {os.getegid()}
+    group = min(groups, default=os.getegid())
+    (folder := EXPORTED / "meier").mkdir(parents=True)
+    os.chown(folder, -1, group)
+    folder.chmod(0o2770)
+    hand_over(in_group("meier"))
+    assert {(folder / name).stat().st_gid for name in FILES} == {group}
+
+
 def test_export_of_an_earlier_release_is_taken_over_untouched():
     deliver(in_group("meier")).write(MARKER)
     shutil.rmtree(layout.export_folder(RESULTS, "a", "m"))
@@ -230,8 +319,10 @@ def test_cleaning_offers_a_removed_order_and_frees_its_name():
 @pytest.mark.parametrize("has_raw_data", [True, False])
 def test_closing_an_order_leaves_nothing_but_the_files_of_the_user(has_raw_data):
     hand_over(in_group("meier"))
-    note = RESTORED.with_name("notes.txt")
-    note.write_text("mine")
+    own = [RESTORED.with_name(name) for name in ("notes.txt", "features.npz", "small.tif")]
+    own[0].write_text("mine")
+    np.savez(own[1], sizes=[1, 2])
+    export_volume(RESTORED, own[2], bits=8)
     if not has_raw_data:
         shutil.rmtree("stack")
     assert not cleaner_of(in_group("meier")).closed_orders()
@@ -240,7 +331,17 @@ def test_closing_an_order_leaves_nothing_but_the_files_of_the_user(has_raw_data)
     assert ("last copies" in format_cleaning_plan(stores)) != has_raw_data
     cleaner.close_orders([store.path for store in stores if not store.kept])
     left = {name for name in contents(RESULTS) if "import_weights" not in name and name != ".delivered.json"}
-    assert left == {note.relative_to(RESULTS).as_posix()}
+    assert left == {file.relative_to(RESULTS).as_posix() for file in own}
+
+
+def test_cleaning_publishes_nothing_for_other_orders():
+    hand_over(in_group("meier"))
+    config = in_group("rossi", notes={"invoice": "unpaid"})
+    (item,) = config.restorations
+    config = config.but(datasets={"b": config.datasets["a"]}, restorations=(item.but(dataset="b"),))
+    lines = StoreCleaner(config.but(written=None, requests={}), Path()).withdraw_exports()
+    assert not contents(EXPORTED) and "moved to" in "".join(lines)
+    assert "'invoice'" in "".join(startup_notices(config, RESULTS))
 
 
 def test_cleaning_keeps_what_users_have_added_or_could_not_make_again():

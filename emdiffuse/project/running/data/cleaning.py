@@ -28,16 +28,19 @@ from emdiffuse.project.delivery import hand_over
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.jobs.obstacles import StoreDependencies
+from emdiffuse.project.notices import column_notices
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.data.remains import remains_of_changes
 from emdiffuse.project.running.data.remaking import store_dependencies
 from emdiffuse.project.running.data.unlisted import (
     ClosedOrders,
+    holds_unlisted_exports,
     raw_data_loss,
     shows_other_data,
     unlisted_exports,
     unlisted_results,
 )
+from emdiffuse.restoration.planning.plan import WORK_PREFIX
 from emdiffuse.runtime.errors import OutputError, StoreError
 from emdiffuse.runtime.files import hdf5_additions
 from emdiffuse.runtime.files.additions import NO_GRID, added_attributes
@@ -154,10 +157,18 @@ class StoreCleaner:
                 _require_deletable(store, remaking)
         self._remove(stores)
 
-    def withdraw_exports(self) -> None:
-        """Take what is no longer listed out of the folders that are handed over, as a run would."""
-        if unlisted_results(self.config, self.results):
-            hand_over(self._judge)
+    def withdraw_exports(self) -> list[str]:
+        """Build those folders afresh that hold unlisted results, as a run would; return lines on that."""
+        unlisted = unlisted_results(self.config, self.results)
+        if not unlisted:
+            return []
+        groups = {
+            self.config.datasets[item.dataset].group or "" for item in self.config.exported_restorations
+        }
+        spared = {group for group in groups if not holds_unlisted_exports(group, unlisted)}
+        notices = list(column_notices(self.config, self.results)) if groups - spared else []
+        lines, errors = hand_over(self._judge, spared=spared)
+        return [*notices, *lines, *errors]
 
     def closed_orders(self) -> list[IntermediateStore]:
         """Return all data of the datasets that are no longer listed, even if their raw files are gone."""
@@ -166,12 +177,10 @@ class StoreCleaner:
         for path in orders.data():
             is_store = path.is_dir() and path.parent.name != "exported" and "withdrawn" not in path.parts
             is_last = is_store and path.name.endswith(".ome.zarr") and raw_data_loss(path, self.results)
-            is_record = (
-                path.name.startswith(".")
-                or path.name in ("page.json", "exported.done")
-                or path.suffix == ".npz"
-            )
-            reason = None if is_record else _irreplaceable_content(path)
+            reason = None if _is_record(path) else _irreplaceable_content(path)
+            is_export = {"exported", "withdrawn"} & set(path.relative_to(self.results).parts)
+            if path.is_file() and not is_export and Manifest(path).kind in ("export", "result"):
+                reason = "it was made by another command"
             if path.resolve() in self._named_inputs:
                 reason = "the configuration names it as raw data or as a mask"
             stores.append(IntermediateStore(path, reason, "last" if is_last else "closed"))
@@ -269,6 +278,13 @@ def _require_deletable(store: Path, remaking: StoreDependencies) -> None:
         require_replaceable(store, deletion)
     except (StoreError, OutputError) as error:
         raise StoreError(f"nothing was deleted, because of a change meanwhile: {error}", store) from None
+
+
+def _is_record(path: Path) -> bool:
+    """Return whether a file is one of those that the workflow writes beside a result, without a mark."""
+    names = ("page.json", "exported.done", "kept_detail.npz", "plan.tissue.npz")
+    is_saved_work = any(part.startswith(WORK_PREFIX) for part in path.parts)
+    return path.name.startswith(".") or path.name in names or is_saved_work
 
 
 def _irreplaceable_content(store: Path) -> str | None:

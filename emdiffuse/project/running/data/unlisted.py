@@ -39,6 +39,16 @@ def unlisted_results(config: Config, results: Path) -> list[Path]:
     return sorted(set(results.glob(layout.restored_store(Path(), "*", "*").as_posix())) - listed)
 
 
+def holds_unlisted_exports(group: str, unlisted: Collection[Path]) -> bool:
+    """Return whether the folder of a group has any file of some `unlisted_results`."""
+    for store in unlisted:
+        results = store.parents[3]
+        export = read_export(layout.export_marker(results, *store.parts[-3:-1]))
+        if export and export.absent_from(layout.delivery_folder(results, group)) != export.files:
+            return True
+    return False
+
+
 def unlisted_exports(store: Path, config: Config) -> list[Path]:
     """Return the exports of a result and of its measured slices that are no longer to be handed over."""
     results = store.parents[3]
@@ -105,6 +115,8 @@ class ClosedOrders:
         for name in names:
             for record in self.results.glob(layout.plan(Path(), escape(name), "*").as_posix()):
                 remove(record)
+        for folder in {name.partition("#")[0] for name in names} - self._listed:
+            remove(layout.listed_images(self.results, folder))
         for record in self._records(names - self._listed):
             remove(record)
         for folder in DATA_FOLDERS:
