@@ -15,6 +15,7 @@ from emdiffuse.config import Config, Dataset, layout
 from emdiffuse.config.companions import without_companions
 from emdiffuse.config.extensions import extension_of, stem_of
 from emdiffuse.config.names import sanitise_name
+from emdiffuse.config.settings import has_surrogates
 from emdiffuse.config.sources import is_slice_file, matching_files, names_file, parse_source
 from emdiffuse.readers import open_source
 from emdiffuse.readers.separate_images import are_separate_images
@@ -76,9 +77,11 @@ def _may_be_split(dataset: Dataset) -> bool:
 def _parts(name: str, dataset: Dataset, results: Path) -> dict[str, Dataset]:
     """Return a dataset for each image of a folder; none if it stays one dataset."""
     files = _files_of(str(dataset.source))
+    if any(has_surrogates(str(file)) for file in files):  # its job asks for another name
+        return {}
     earlier = {
         source.path: source
-        for source in _recorded(results, escape(name) + SEPARATOR + "*")
+        for source in _earlier_images(name, dataset, results, is_empty=not files)
         if names_file(str(dataset.source), Path(source.path))
     }
     converted = {source.path: source.bytes for source in _recorded(results, escape(name))}
@@ -88,8 +91,7 @@ def _parts(name: str, dataset: Dataset, results: Path) -> dict[str, Dataset]:
 
     # An image keeps its result if its file was archived, but not if that was only renamed.
     new = [file for file in files if str(file) not in earlier]
-    kept = _kept_files(name, dataset, results, is_empty=not files)
-    gone = [earlier[path] for path in earlier.keys() & kept if not Path(path).exists()]
+    gone = [source for source in earlier.values() if not Path(source.path).exists()]
     renamed = set(map(file_sha256, new)) if gone else set()
     files = sorted({*files, *(Path(source.path) for source in gone if source.sha256 not in renamed)})
     if not files:
@@ -98,16 +100,16 @@ def _parts(name: str, dataset: Dataset, results: Path) -> dict[str, Dataset]:
     return dict(zip(_part_names(name, files), entries, strict=True))
 
 
-def _kept_files(name: str, dataset: Dataset, results: Path, is_empty: bool) -> set[str]:
-    """Return the files whose images stay in a folder's dataset even if they are gone: those of the last run.
+def _earlier_images(name: str, dataset: Dataset, results: Path, is_empty: bool) -> list[SourceFile]:
+    """Return the raw files of the results that a folder had in the last run.
 
     But a folder that has files for another group holds a new order, which inherits nothing.
     """
     last = json_or_empty(layout.listed_images(results, name))
     if last and last.get("group") != dataset.group and not is_empty:
-        return set()
+        return []
     patterns = map(escape, last.get("images", ())) if last else [escape(name) + SEPARATOR + "*"]
-    return {source.path for pattern in patterns for source in _recorded(results, pattern)}
+    return [source for pattern in patterns for source in _recorded(results, pattern)]
 
 
 def _files_of(source: str) -> list[Path]:

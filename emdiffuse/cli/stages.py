@@ -111,6 +111,7 @@ def _acquire(
     from emdiffuse.acquisition.conversion.recorded_size import keep_recorded_size
     from emdiffuse.acquisition.conversion.surveying import inspect_dataset
     from emdiffuse.acquisition.datasets import acquire_dataset
+    from emdiffuse.config.settings import has_surrogates
     from emdiffuse.project.running.data.raw_inputs import RawInput
     from emdiffuse.registration.stacks.geometry import warn_of_geometry
     from emdiffuse.runtime.files.replacing import Replacement, require_replaceable
@@ -122,6 +123,8 @@ def _acquire(
     if pairs is not None and worker_slot is not None:
         raise ConfigError(f"datasets.{name}: image pairs are converted by one job; remove `--worker`")
     raw_input = RawInput(dataset, name, out)
+    if file := next((file for file in raw_input.files if has_surrogates(str(file))), None):
+        raise DataError(f"{file}: this name has a character in an old encoding instead of UTF-8; rename it")
     data_loss_error = DataError(raw_input.refusal) if raw_input.refusal else None
     require_replaceable(
         out, Replacement(is_folder=True, inputs=[parse_source(raw_input.location).path], loss=data_loss_error)

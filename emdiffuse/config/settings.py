@@ -222,11 +222,11 @@ def _require_storable(values: Any, where: str) -> None:
             _require_storable(value, f"{where}.{index}")
     elif isinstance(values, int) and abs(values) >= INT64_LIMIT:
         raise ConfigError(f"{where}: this number is too large; the largest is {INT64_LIMIT - 1}")
-    elif isinstance(values, str) and ("\0" in values or _has_surrogates(values)):
+    elif isinstance(values, str) and ("\0" in values or has_surrogates(values)):
         raise ConfigError(f"{where}: {printable(values)!r} contains invalid characters; type it again")
 
 
-def _has_surrogates(text: str) -> bool:
+def has_surrogates(text: str) -> bool:
     """Return whether a text has surrogate code points, the only ones that UTF-8 cannot encode."""
     return text.encode("utf-8", "replace") != text.encode("utf-8", "surrogatepass")
 

@@ -37,7 +37,10 @@ def exported_result(results: Path, file: Path) -> Path | None:
     path_digest = parse_stamp(Manifest(file).history).path_digest
     names = (re.sub(r"-earlier-\d+", "", name) for name in (file.name, file.parent.name))
     stems = {name.removesuffix(ending) for name in names for ending in layout.EXPORT_EXTENSIONS.values()}
-    stores = (layout.restored_store(results, *parts) for stem in stems for parts in _readings(results, stem))
+    readings = [reading for stem in stems for reading in _readings(results, stem)]
+    # Each image of a folder may be a dataset of its own, FOLDER#IMAGE. Its name follows a prefix.
+    readings += [(f"{name}#{stem.partition('-')[2]}", label) for name, label in readings for stem in stems]
+    stores = (layout.restored_store(results, *parts) for parts in readings)
     return next((store for store in stores if export_stamp(store, []).path_digest == path_digest), None)
 
 

@@ -1,5 +1,6 @@
 """A folder of images that do not fit into one store becomes a dataset for each of them."""
 
+import os
 import shutil
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import tifffile
 from emdiffuse.acquisition.unlike_images import record_images, split_unlike_images
 from emdiffuse.cli import stages
 from emdiffuse.config import layout, validate
+from emdiffuse.runtime.errors import DataError
 
 IMAGE = simulated.tissue()[0, :64, :64]
 
@@ -77,9 +79,18 @@ def test_archived_images_stay_in_their_order_and_reach_no_later_one():
 
     Path("scans/c.tif").unlink()
     save("d.tif", IMAGE[20:])
-    assert run("rossi") == run("rossi") == {"d"}
+    assert list(split(images=True, group="rossi").datasets) == ["scans"]
+    save("e.tif", IMAGE[30:])
+    assert run("rossi") == run("rossi") == {"d", "e"}
     shutil.rmtree("scans")
-    assert run("rossi") == run("rossi lab") == {"d"}
+    assert run("rossi") == run("rossi lab") == {"d", "e"}
+
+
+@pytest.mark.parametrize("values", [IMAGE, IMAGE[:40]])
+def test_name_in_an_old_encoding_fails_only_its_folder(values):
+    save(os.fsdecode(b"5\xb5m.tif"), values)
+    with pytest.raises(DataError, match="instead of UTF-8; rename it"):
+        run("meier")
 
 
 def test_like_images_stay_together():

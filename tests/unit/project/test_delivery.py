@@ -15,8 +15,10 @@ from reporting import embedded_pictures
 
 from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
+from emdiffuse.project.exports import export_result
 from emdiffuse.project.notices import startup_notices
 from emdiffuse.project.running.data.cleaning import StoreCleaner, format_cleaning_plan
+from emdiffuse.project.running.data.unlisted import ClosedOrders
 from emdiffuse.runtime import system
 from emdiffuse.runtime.files import leftovers
 from emdiffuse.writers.export import export_volume
@@ -332,6 +334,18 @@ def test_closing_an_order_leaves_nothing_but_the_files_of_the_user(has_raw_data)
     cleaner.close_orders([store.path for store in stores if not store.kept])
     left = {name for name in contents(RESULTS) if "import_weights" not in name and name != ".delivered.json"}
     assert left == {file.relative_to(RESULTS).as_posix() for file in own}
+
+
+def test_closing_finds_the_images_that_have_left_a_listed_folder():
+    config = in_group("meier")
+    files = [WITHDRAWN / f"a-m/restored-{image}.tif" for image in ("old", "new")]
+    for image, file in zip(("old", "new"), files, strict=True):
+        store = shutil.copytree(RESTORED, layout.restored_store(RESULTS, f"a#{image}", "m"))
+        export_result(store, file, "tiff", Path("done"))
+    shutil.rmtree(RESTORED.parents[1])
+    shutil.rmtree(ACQUIRED)
+    config = config.but(datasets={"a#new": config.datasets["a"].but(part_of="a")})
+    assert set(files) & set(ClosedOrders(config, RESULTS).data()) == {files[0]}
 
 
 def test_cleaning_publishes_nothing_for_other_orders():

@@ -96,13 +96,18 @@ class ClosedOrders:
 
     def data(self) -> Iterator[Path]:
         """Yield their stores, exports, figures and tables, and whatever users have put among these."""
-        folders = {name.partition("#")[0] for name in self.names} - self._listed  # of unlike images
+        folders = {name.partition("#")[0] for name in self.names}  # of unlike images
         for folder in DATA_FOLDERS:
-            names = self.names | folders if folder == "withdrawn" else self.names - self._listed
+            names = (
+                self.names | (folders - self._listed) if folder == "withdrawn" else self.names - self._listed
+            )
             for path in self._named_after(names, self.results / folder):
                 yield from _outputs_in(path)
         for name in self.names & self._listed:  # a folder of images that has since been split
             yield from _outputs_in(self.results / "restored" / name)
+        for folder in (folders & self._listed) - self.names:  # it has lost some of its images
+            for path in self._named_after([folder], layout.withdrawn_folder(self.results)):
+                yield from filter(self._is_closed_export, _outputs_in(path))
         yield from self.results.glob(f"withdrawn/{layout.INDEX_NAME}*.html")  # as 0.9.0 left them
         report = layout.report(self.results)
         shown = {entry["dataset"] for entry in json_or_empty(report.with_suffix(".json")).get("results", ())}
@@ -126,6 +131,10 @@ class ClosedOrders:
                 for directory, _, _ in path.walk(top_down=False) if not Manifest(path).is_ours else ():
                     with suppress(OSError):
                         directory.rmdir()
+
+    def _is_closed_export(self, path: Path) -> bool:
+        store = exported_result(self.results, path)
+        return store is not None and store.parts[-3] in self.names
 
     def _has_stores(self, name: str) -> bool:
         stores = (layout.acquired_store(self.results, name), layout.registered_store(self.results, name))
