@@ -52,6 +52,7 @@ from emdiffuse.runtime.mentions import rewrite_messages, with_user_paths
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.remedies import Remedy, corrected_command
 from emdiffuse.stores.provenance import digest
+from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.adapted_models import (
     adaptation_folder,
@@ -226,16 +227,21 @@ class _Stages:
         description = read_description(trained)
         if not description.native or have_same_weights(trained.folder, start.folder, UNCERTAINTY_PREFIX):
             return  # the published networks are too slow for a test
-        key = "denoiser" if description.denoises_images else "model"
         items = [item for item in self.project.restorations if self.project.compares_models(item)]
         for item in items[:MAX_TESTED_DATASETS]:
             specimen = Path(str(self.project.datasets[item.dataset].source)).name
             logger.info("%s: comparing it with the starting model on %s", self.job.name, specimen)
             volume = open_volume(self.registered(item.dataset))
             proposed = surveyed_decision(self.project, item)
-            survey = compare_stored_slices(proposed.survey, volume)
+            survey = compare_stored_slices(proposed.survey or InputSurvey(), volume)
             request = replace(proposed.request, device=self.job.device)
-            decisions = (decide(replace(request, **{key: each}), survey) for each in (trained, start))
+            requests = (
+                replace(request, denoiser=each)
+                if description.denoises_images
+                else replace(request, model=each)
+                for each in (trained, start)
+            )
+            decisions = (decide(each, survey) for each in requests)
             tissue = with_tissue_mask(volume, self.project.tissue_mask(item.dataset))
             passes, finding = judge(tissue, trained, *decisions)
             if not passes:

@@ -39,7 +39,7 @@ def run(command):
         ("restoration", "denoser", "did you mean 'denoiser'"),
         ("dataset", "model", "under restorations, as `- {dataset: a, model: 1}`$"),
         ("dataset", "strength", "under restorations, as `- {dataset: a, sampler: {strength: 1}}`$"),
-        ("dataset", "export", "at the top, without indentation, as `export: 1`"),
+        ("dataset", "title", "at the top, without indentation, as `title: 1`"),
         ("dataset", "thickness", "did you mean 'slice_thickness'"),
         ("top", "instrument", "it belongs under datasets.NAME, as `instrument: 1`$"),
     ],

@@ -25,7 +25,7 @@ from emdiffuse.training.choice import Improvement, Measurement
         ("vemdiffuse", np.s_[:9:4, :48, :64], 3, "left-out slices"),
         ("emdiffuse-n", np.s_[:3, :48, :64], 25, "close slices"),
         pytest.param("emdiffuse-n", np.s_[0, :96, :96], 25, "noise that it removes", marks=pytest.mark.slow),
-        ("emdiffuse-r", np.s_[0, :48, :64], 10, "binned copy"),
+        ("emdiffuse-r", np.s_[0, :96, :96], 10, "binned copy"),
     ],
 )
 def test_untrained_network_loses_to_the_shipped_one_and_not_conversely(

@@ -21,7 +21,8 @@ DENOISING = Enhancement(model_ref("emdiffuse-n"), voxel_size=(24, 4, 4))
     [
         (FILLING, False, "thin slices"),
         (replace(FILLING, thickness=1), True, "not aligned"),
-        (replace(FILLING, instrument=Instrument.fib_sem), True, None),
+        (replace(FILLING, instrument=Instrument.fib_sem), True, "not aligned"),
+        (replace(FILLING, instrument=Instrument.fib_sem), False, None),
         (DENOISING, False, "will not be filled"),
         (replace(DENOISING, voxel_size=(4, 4, 4)), False, None),
     ],

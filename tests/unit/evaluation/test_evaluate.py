@@ -266,7 +266,7 @@ def test_absent_baselines_are_reported(tmp_path, monkeypatch, caplog):
     ]
     without_bm3d(monkeypatch)
     monkeypatch.setattr(logger, "propagate", True)
-    with caplog.at_level("WARNING", logger="emdiffuse"):
+    with caplog.at_level("INFO", logger="emdiffuse"):
         (sentence,) = evaluate(*paths, tmp_path / "e.json")["absent"]
     assert sentence in caplog.text
     assert "pip install '.[bm3d]'" in sentence
