@@ -7,8 +7,13 @@ from numpy.typing import NDArray
 
 from emdiffuse.readers.reasons import ReadFailure
 
+COLOUR_IMAGE = (
+    "this is a colour image with different red, green and blue; convert it to one grayscale channel"
+)
 MIN_COLOUR_SPREAD = 0.05
 """Difference of red, green and blue, as a fraction of white, up to which a pixel is still grey."""
+MAX_TINTED_FRACTION = 0.5
+"""Fraction of the pixels in which they may differ at all, as they do around an annotation in a JPEG."""
 MAX_STRAY_FRACTION = 0.02
 """Fraction of the pixels that may have any colours."""
 MAX_DRAWN_FRACTION = 0.25
@@ -36,6 +41,8 @@ def annotated_fraction(image: NDArray[Any]) -> float:
     """Return the fraction of coloured pixels in an image (y, x, samples), and refuse a real colour image."""
     colours = _without_alpha(image)
     spread = np.ptp(colours.astype(np.float32), axis=-1)
+    if np.mean(spread > 0) > MAX_TINTED_FRACTION:
+        raise ReadFailure(COLOUR_IMAGE)
     is_coloured = spread > MIN_COLOUR_SPREAD * float(colours.max())
     require_annotations(colours[is_coloured], is_coloured.size)
     return float(is_coloured.mean())
@@ -49,9 +56,7 @@ def require_annotations(coloured: NDArray[Any], pixels: int) -> None:
         _, counts = np.unique(coloured, axis=0, return_counts=True)
         if 2 * np.sort(counts)[-MAX_INKS:].sum() > len(coloured):
             return
-    raise ReadFailure(
-        "this is a colour image with different red, green and blue; convert it to one grayscale channel"
-    )
+    raise ReadFailure(COLOUR_IMAGE)
 
 
 def _without_alpha(samples: NDArray[Any]) -> NDArray[Any]:

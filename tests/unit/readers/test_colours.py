@@ -49,3 +49,10 @@ def test_tinted_tissue_is_refused(opened, rows, tmp_path):
     image[:rows, :, 2] //= 2
     with pytest.raises(DataError, match="colour image"):
         opened(image, tmp_path).plane(0)
+
+
+def test_sparse_fluorescence_on_a_dark_ground_is_refused(tmp_path):
+    image = np.random.default_rng(1).integers(0, 10, (*GREY.shape, 3), np.uint8)
+    image[40:50, 40:50, 1] = 255
+    with pytest.raises(DataError, match="colour image"):
+        in_tiles(image, tmp_path).plane(0)
