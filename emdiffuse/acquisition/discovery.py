@@ -165,6 +165,10 @@ def find_datasets(paths: Sequence[str], options: DiscoveryOptions) -> list[Input
             datasets += _group_files(without_companions([Path(path) for path in group_paths]), options)
         else:
             datasets += [dataset for path in group_paths for dataset in _datasets_at_path(path, options)]
+    if options.reading.frames and len(datasets) > 1:
+        from emdiffuse.acquisition.frames.movies import refuse_volumes  # loads OpenCV
+
+        refuse_volumes([dataset.source for dataset in datasets], options.reading)
     return datasets
 
 
@@ -332,7 +336,7 @@ def _group_files(
     `typed_path` is the folder or pattern that the user gave for them, if any.
     """
     if options.reading.frames:
-        if options.results != "one" and all(count_frames(file, options.reading) > 1 for file in files):
+        if options.results != "one" and any(count_frames(file, options.reading) > 1 for file in files):
             return [InputDataset.from_source(file, root) for file in files]
         return [InputDataset.from_source(typed_path or pattern_for(files) or files[0], root)]
     if len(kinds := _split_by_kind(files)) > 1:

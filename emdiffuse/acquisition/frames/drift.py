@@ -109,6 +109,13 @@ def find_shift(template: Image, frame: Image, expected: ArrayLike = (0, 0)) -> S
     return periodic
 
 
+def common_structure(first: Image, second: Image) -> float:
+    """Return the covariance of the structure of two images, at the shift at which it is largest."""
+    sigma = BAND_SIGMAS[1]
+    cross, shape = _cross_spectrum(_band_pass(first, sigma), _band_pass(second, sigma), taper=0)
+    return float(_correlation_surface(cross, shape, first.shape).max())
+
+
 def find_shift_ignoring_pattern(template: Image, frame: Image) -> Shift | None:
     """Return the sub-pixel drift between two frames with a fixed camera pattern, or None without a match.
 

@@ -20,16 +20,24 @@ from typing import NamedTuple
 
 import numpy as np
 
-from emdiffuse.acquisition.frames.combined import AveragedFrames
-from emdiffuse.acquisition.frames.drift import find_shift
+from emdiffuse.acquisition.frames.combined import MIN_IMAGE_SIDE, AveragedFrames
+from emdiffuse.acquisition.frames.drift import common_structure, find_shift
 from emdiffuse.acquisition.frames.sources import count_frames, open_pair_image
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.config.sources import source_files
+from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.shared_noise import have_same_noise, shared_noise
 from emdiffuse.readers.base import Source
-from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import silence_logging
+
+COMPARED_IMAGES = 12
+"""Number of consecutive images by which a volume is told from a movie."""
+COMPARISON_WINDOW = 512
+"""Side of their central part that is compared, in pixels."""
+MIN_LASTING_STRUCTURE = 0.55
+"""What the ends of a movie have in common, despite drift and shrinkage, relative to neighbouring frames."""
 
 
 class Sides(NamedTuple):
@@ -52,14 +60,54 @@ def movies_among(files: Sequence[Path], reading: Reading) -> list[Path]:
     return movies
 
 
+def is_volume(stack: Source) -> bool:
+    """Return whether the tissue clearly changes along a stack, whereas frames differ in noise and drift."""
+    depth = stack.shape[0]
+    count = min(depth, COMPARED_IMAGES)
+    if count < 3 or min(stack.shape[1:]) < MIN_IMAGE_SIDE:
+        return False
+    start = (depth - count) // 2
+    window = stack.read(start, start + count, *central_box(stack.shape[1:], COMPARISON_WINDOW))
+    images = np.nan_to_num(window.astype(np.float32))
+    neighbours = images[count // 2], images[count // 2 + 1]
+    if find_shift(*neighbours) is None:
+        return False
+    ends = ((0, -1), (1, -1), (0, -2))  # one frame may be spoilt
+    lasting = max(common_structure(images[first], images[last]) for first, last in ends)
+    return lasting < MIN_LASTING_STRUCTURE * common_structure(*neighbours)
+
+
+def is_movie(path: Path, reading: Reading) -> bool:
+    """Return whether a path holds several images that may be frames."""
+    return count_frames(path, reading) > 1 and not is_volume(open_pair_image(path, reading))
+
+
+def refuse_volumes(paths: Sequence[str], reading: Reading) -> None:
+    """Refuse to average the slices of a volume, among several stacks that are each taken for a movie."""
+    for path in paths:
+        with suppress(DataError), silence_logging():  # an unreadable file is reported when its turn comes
+            if Path(path).is_file() and is_volume(open_pair_image(Path(path), reading)):
+                raise ConfigError(
+                    f"{path}: its tissue changes from image to image, so these are slices and not frames; "
+                    "leave out `frames`, or to average the scans of one volume, give `enhance` their files "
+                    "and a single output file"
+                )
+
+
 def is_labelled_movie(path: str, reading: Reading) -> bool:
     """Return whether the first file at a path states time points, and shows one field throughout."""
     with suppress(DataError, IndexError), silence_logging():
         stack = open_pair_image(source_files(path)[0], reading)
-        if stack.frames:
+        if stack.frames and not is_volume(stack):
             first, last = (np.asarray(stack.plane(z), np.float32) for z in (0, stack.shape[0] - 1))
             return find_shift(first, last) is not None
     return False
+
+
+def are_one_field(first: Source, second: Source) -> bool:
+    """Return whether two files hold a single image, and either another or a stack that may be frames."""
+    shallow, deep = sorted((first, second), key=lambda stack: stack.shape[0])
+    return shallow.shape[0] == 1 and not is_volume(deep)
 
 
 def open_sides(scan: Path, target: Path, further_scans: Sequence[Path], reading: Reading) -> Sides:
@@ -67,7 +115,7 @@ def open_sides(scan: Path, target: Path, further_scans: Sequence[Path], reading:
     first, second = (open_pair_image(path, reading) for path in (scan, target))
     if scan == target:
         return _halves(scan, reading)
-    if min(first.shape[0], second.shape[0]) > 1 and not reading.frames:
+    if not (reading.frames or are_one_field(first, second)):
         raise DataError(
             f"{scan}: it has {first.shape[0]} images, and {target} has {second.shape[0]}; give stacks of the "
             "same length, or if these are frames of one field, set `frames: true`"

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.frames.movies import Sides, open_sides
+from emdiffuse.acquisition.frames.movies import Sides, are_one_field, open_sides
 from emdiffuse.acquisition.frames.sources import open_pair_image
 from emdiffuse.acquisition.pairs.names import InputSide
 from emdiffuse.config.reading import Crop, Reading
@@ -60,7 +60,7 @@ def compare_files(paths: Sequence[Path], reading: Reading) -> PairComparison:
     """Compare the middles of two files."""
     sources = [open_pair_image(path, reading) for path in paths]
     depths = {source.shape[0] for source in sources}
-    if len(depths - {1}) > 1 and not reading.frames:  # beside a single image, a stack holds frames
+    if len(depths) > 1 and not (reading.frames or are_one_field(*sources)):
         return PairComparison(InputSide.UNRELATED)
     first, second = (read_centre(source, source.shape[0] // 2, MAX_WINDOW_SIDE) for source in sources)
 

@@ -30,7 +30,12 @@ from emdiffuse.acquisition.pairs.layouts import (
 )
 from emdiffuse.acquisition.pairs.names import InputSide, Roles
 from emdiffuse.acquisition.pairs.pixels import PairComparison, compare_files, read_centre
-from emdiffuse.acquisition.pairs.words import distinguishing_words, has_scan_word, names_magnification
+from emdiffuse.acquisition.pairs.words import (
+    distinguishing_words,
+    has_scan_word,
+    names_magnification,
+    names_repeats,
+)
 from emdiffuse.config.reading import DEFAULT_READING, Reading
 from emdiffuse.config.sources import is_slice_file
 from emdiffuse.config.tiles import refuse_tiles_in_subfolders
@@ -155,6 +160,8 @@ def _detect_listings(folder: Path, search: PairSearch, nested: bool) -> list[Pai
                 f"{folder}: '{error.scans[0]}' and '{error.scans[1]}' are copies of the same scans, so "
                 "nothing can be learned from them as pairs; give only one of them"
             ) from None
+        if listing.pairs[0].page is not None and names_repeats(error.scans):
+            return [listing]
         # within one folder, equally noisy images that match are more often the slices of a volume
         several_fields = len({pair.field for pair in listing.pairs}) > 1
         if not nested and (not several_fields or are_consecutive(listing, reading, min_fields=2)):

@@ -11,10 +11,11 @@ from emdiffuse.acquisition.pairs.names import WORD_PATTERN, Roles
 
 INPUT_WORDS = ("wf", "img", "image", "input", "noisy", "raw", "lr", "low", "moving")
 TARGET_WORDS = ("gt", "target", "clean", "truth", "hr", "high", "fixed")
+REPEAT_WORDS = ("scan", "repeat", "even", "odd", "half")
 SCAN_WORDS = (
     "fast", "slow", "quick", "short", "long", "coarse", "fine", "blurred", "sharp", "source", "reference",
-    "ref", "dose", "dwell", "ns", "us", "µs", "avg", "average", "averaged", "frame", "frames", "scan",
-    "repeat", "even", "odd",
+    "ref", "dose", "dwell", "ns", "us", "µs", "avg", "average", "averaged", "frame", "frames",
+    *REPEAT_WORDS,
 )  # fmt: skip
 """Further words that say how an image was scanned."""
 DETECTOR_PATTERN = re.compile(
@@ -40,6 +41,11 @@ def are_detector_names(roles: Roles) -> bool:
 def has_scan_word(roles: Sequence[str]) -> bool:
     """Return whether some role says how its images were scanned, or how good they are."""
     return not set(_split_words(" ".join(roles))).isdisjoint([*INPUT_WORDS, *TARGET_WORDS, *SCAN_WORDS])
+
+
+def names_repeats(roles: Sequence[str]) -> bool:
+    """Return whether roles differ as those of repeated scans do, such as "even" and "odd", or "half1"."""
+    return not set(REPEAT_WORDS).isdisjoint(_split_words(" ".join(roles)))
 
 
 def names_magnification(names: Sequence[str]) -> bool:

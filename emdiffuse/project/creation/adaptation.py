@@ -28,7 +28,7 @@ from emdiffuse.decision.decision import decide
 from emdiffuse.decision.request import ascii_name
 from emdiffuse.enhance.choosing import judge
 from emdiffuse.enhance.resuming import ResolvedSettings
-from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.enhance.settings import Enhancement, instrument_defaults
 from emdiffuse.models.description import read_description
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.importing import have_same_weights
@@ -40,7 +40,7 @@ from emdiffuse.project.creation.entries import restoration_entry, surveyed_decis
 from emdiffuse.project.creation.initialise import InitOptions, choose_models, survey_data
 from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import GivenModel, ModelProposal
-from emdiffuse.project.creation.survey import RawData, input_stacks
+from emdiffuse.project.creation.survey import MAX_TESTED_DATASETS, RawData, input_stacks
 from emdiffuse.project.creation.write import config_text
 from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.registration.register import register
@@ -67,8 +67,6 @@ from emdiffuse.training.recipes import DeviceKind, local_cpu_kind, usable_pair_c
 
 NESTED_PATH_LENGTH = 135
 """Largest number of characters by which the paths of training files exceed that of the work folder."""
-MAX_TESTED_DATASETS = 3
-"""Number of datasets on which the trained model is tested; each takes up to a minute."""
 
 
 def adapt(
@@ -145,10 +143,11 @@ def _options_of_init(
     if named := settings.named_model:
         weights = str(named) if named.is_shipped else str(named.folder.absolute())
         start = GivenModel(weights, read_description(named).task, typed=str(named))
+    usual_thickness = instrument_defaults(settings.instrument).thickness
     return InitOptions(
         raw=(paths,),
         sizes=(settings.voxel_size,) if settings.voxel_size else (),
-        thickness=(settings.thickness,) if settings.thickness else (),
+        thickness=() if settings.thickness == usual_thickness else (settings.thickness,),
         instrument=(settings.instrument,) if settings.instrument else (),
         model=start,
         roles=roles,

@@ -5,7 +5,7 @@ names the option to add: nothing is guessed.
 """
 
 import contextlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -13,7 +13,7 @@ from typing import Any
 
 from emdiffuse.acquisition.conversion.sizes import SQUARE_TOLERANCE, unknown_size_error
 from emdiffuse.acquisition.discovery import DiscoveryOptions, InputDataset, find_datasets
-from emdiffuse.acquisition.frames.movies import is_labelled_movie
+from emdiffuse.acquisition.frames.movies import is_labelled_movie, is_movie
 from emdiffuse.acquisition.frames.sources import count_frames
 from emdiffuse.acquisition.pairs.purpose import PairSearch
 from emdiffuse.config import MAXIMUM_FACTOR, Config, validate
@@ -364,13 +364,11 @@ def _survey_all(folder: Path, options: InitOptions, options_are_shared: bool) ->
             opening = replace(opening, reading=opening.reading.but(frames=True))
         search = PairSearch(
             options.roles,
-            opening.pair_reading,
-            is_wanted=options.trains or options.model is not None,
+            is_wanted=options.trains or (options.model is not None and options.model.task == "emdiffuse-r"),
             is_declared_otherwise=options_apply and stated.explicit,
             has_slices=options_apply and stated.kind == "volume",
         )
-        inputs = find_datasets(paths, replace(stated, reading=opening.reading, pairs=search))
-        found += [(dataset_input, opening, instrument, thickness) for dataset_input in inputs]
+        found += [(*each, instrument, thickness) for each in _find_inputs(paths, opening, stated, search)]
 
     # One voxel size among several datasets is meant for the volumes that lack theirs, if there are any.
     is_shared = len(options.sizes) == 1 and len(found) > 1 and not options.opening.override
@@ -381,6 +379,22 @@ def _survey_all(folder: Path, options: InitOptions, options_are_shared: bool) ->
         inspected = describe_dataset(dataset_input, folder, replace(opening, size=size))
         datasets += [replace(data, instrument=instrument, thickness=thickness) for data in inspected]
     return datasets
+
+
+def _find_inputs(
+    paths: Sequence[str], opening: SourceOptions, stated: DiscoveryOptions, search: PairSearch
+) -> Iterator[tuple[InputDataset, SourceOptions]]:
+    """Yield the datasets at some paths, each with its options; only pairs with movies keep `frames`."""
+    reading = opening.pair_reading
+    options = replace(stated, reading=opening.reading, pairs=replace(search, reading=reading))
+    for dataset_input in find_datasets(paths, options):
+        firsts = [listing.pairs[0] for listing in dataset_input.pairs]
+        files = [path for pair in firsts for path in (pair.moving, pair.fixed)]
+        if reading.frames and files and not any(is_movie(path, reading) for path in files):
+            as_stored = replace(opening, reading=opening.reading.but(frames=False))
+            yield from _find_inputs([dataset_input.source], as_stored, stated, search)
+        else:
+            yield dataset_input, opening
 
 
 def _lacks_size(dataset_input: InputDataset, opening: SourceOptions) -> bool:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from emdiffuse.acquisition.discovery import InputDataset, with_distinct_names
-from emdiffuse.acquisition.frames.sources import open_pair_image
+from emdiffuse.acquisition.frames.sources import files_of_scans, open_pair_image
 from emdiffuse.acquisition.image_pairs import log_partners, typical_pair
 from emdiffuse.acquisition.pairs.layouts import HALVES, PairFiles, PairListing, find_fields
 from emdiffuse.acquisition.pairs.purpose import are_consecutive, check_sides
@@ -30,7 +30,8 @@ from emdiffuse.project.creation.opening import DEFAULT_SOURCE_OPTIONS, SourceOpt
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import require_intensities
 from emdiffuse.readers.sizes import Size
-from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.system import as_posix
 from emdiffuse.runtime.wording import abbreviated_list, plural
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
@@ -41,6 +42,8 @@ MIN_SPECIMENS = 3
 """Number of specimens from which whole ones can be spared for testing."""
 MAX_SUBFOLDERS = 20
 """Number of subfolders up to which each is checked for pairs of another scale."""
+MAX_TESTED_DATASETS = 3
+"""Number of datasets on which a model without a project is tested; each takes up to a minute."""
 
 
 @dataclass(frozen=True)
@@ -187,18 +190,37 @@ def _describe_source(dataset_input: InputDataset, folder: Path, opening: SourceO
 
 
 def averaged_scans(data: RawData, folder: Path) -> list[RawData]:
-    """Return the averages of some repeated scans, as data to restore; consecutive slices form a volume."""
+    """Return the averages of some repeated scans, as data to restore; consecutive slices form a volume.
+
+    A scan that has no partner, or cannot be averaged with it, is restored alone.
+    """
     (listing,) = data.found.pairs
-    fields = {field.name: field.scans for field in listing.fields}
+    files = [Path(file) for file in listing.files()]
     if listing.pairs[0].page is None and are_consecutive(listing, data.opening.pair_reading):
-        fields = {f"{data.name}_mean": tuple(map(Path, listing.files()))}
-    opening = replace(data.opening, scans=listing.scans or ())
+        return [_average_of(files, f"{data.name}_mean", data, folder)]
+    root = Path(data.typed_path)
+    fields = listing.fields if data.opening.for_project else listing.fields[:MAX_TESTED_DATASETS]
+    lone = [root / name for name in listing.unpaired if root / name not in files]
     averages = []
-    for name, files in fields.items():
-        average = _describe_source(InputDataset.from_source(pattern_covering(files)), folder, opening)
-        average = replace(average, found=InputDataset.from_source(data.typed_path), name=sanitise_name(name))
-        averages.append(replace(average, instrument=data.instrument, thickness=data.thickness))
-    return averages
+    for each in progress(fields, len(fields), "averaging scans", "field"):
+        try:
+            averages.append(_average_of(each.scans, each.name, data, folder))
+        except DataError as error:
+            logger.warning("%s (they are not averaged)", error)
+            lone += each.scans
+    scans = [_describe_source(InputDataset.from_source(file, root), folder, data.opening) for file in lone]
+    return averages + [replace(scan, instrument=data.instrument, thickness=data.thickness) for scan in scans]
+
+
+def _average_of(files: Sequence[Path], name: str, data: RawData, folder: Path) -> RawData:
+    """Return the average of some files of the repeated scans `data`."""
+    opening = replace(data.opening, scans=data.keys.scans or ())
+    pattern = pattern_covering(files)
+    if set().union(*files_of_scans(pattern, opening.scans)) != set(files):
+        raise DataError(f"{pattern}: the names do not show which scans belong together; name partners alike")
+    average = _describe_source(InputDataset.from_source(pattern), folder, opening)
+    average = replace(average, found=InputDataset.from_source(data.typed_path), name=sanitise_name(name))
+    return replace(average, instrument=data.instrument, thickness=data.thickness)
 
 
 def halves_of_movies(movies: Sequence[RawData], folder: Path) -> Iterator[RawData]:
@@ -208,7 +230,8 @@ def halves_of_movies(movies: Sequence[RawData], folder: Path) -> Iterator[RawDat
         paths = {Path(data.typed_path) for data in (first, *others)}
         listing = find_fields(root, scans=HALVES, reading=first.opening.pair_reading)
         names = tuple(pair.name for pair in listing.pairs if pair.moving in paths)
-        only = names if len(names) < len(listing.pairs) else ()
+        will_hold_results = folder.resolve().is_relative_to(root.resolve())
+        only = names if will_hold_results or len(names) < len(listing.pairs) else ()
         listing = listing.select({"only": only} if only else {}, root)
         pairs = describe_pairs(root, folder, listing, PairsKeys(HALVES, only=only), first.opening)
         yield replace(pairs, name=f"{pairs.name}_halves")

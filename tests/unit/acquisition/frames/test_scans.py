@@ -8,7 +8,7 @@ from emdiffuse.acquisition.discovery import DiscoveryOptions, find_datasets
 from emdiffuse.acquisition.frames.sources import open_combined, open_dataset
 from emdiffuse.config import Dataset
 from emdiffuse.config.reading import Reading
-from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.errors import ConfigError, DataError
 
 FRAMES = Reading(frames=True)
 
@@ -47,10 +47,21 @@ def test_only_the_named_scans_of_a_pattern_are_averaged(specimen, tmp_path):
         open_dataset(dataset.but(scans=("even", "second")))
 
 
-@pytest.mark.parametrize(("depth", "count"), [(1, 1), (3, 2)])
-def test_stacks_in_a_folder_are_movies_and_single_images_are_frames(depth, count, tmp_path):
-    for number in range(2):
+@pytest.mark.parametrize(("depths", "count"), [((1, 1), 1), ((3, 3), 2), ((3, 3, 1), 3)])
+def test_stacks_in_a_folder_are_movies_and_single_images_are_frames(depths, count, tmp_path):
+    for number, depth in enumerate(depths):
         tifffile.imwrite(
             tmp_path / f"{number}.tif", np.ones((depth, 8, 8), np.uint8), photometric="minisblack"
         )
     assert len(find_datasets([str(tmp_path)], DiscoveryOptions(reading=FRAMES, results="each"))) == count
+
+
+def test_drifting_frames_are_movies_and_the_scans_of_a_volume_are_not(specimen, tmp_path):
+    def found(truth):
+        for seed, name in enumerate(("even", "odd")):
+            tifffile.imwrite(tmp_path / f"{name}.tif", scan(truth, seed))
+        return find_datasets([str(tmp_path)], DiscoveryOptions(reading=FRAMES, results="each"))
+
+    assert len(found(np.stack([specimen[0, 2 * z : 2 * z + 128, z : z + 128] for z in range(12)]))) == 2
+    with pytest.raises(ConfigError, match="slices and not frames"):
+        found(specimen[:24:2, :128, :128])

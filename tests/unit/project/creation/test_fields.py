@@ -12,8 +12,10 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.datasets import acquire_dataset
 from emdiffuse.acquisition.frames.sources import open_dataset
+from emdiffuse.acquisition.pairs.layouts import dataset_pairs
 from emdiffuse.config import Dataset, read_config
 from emdiffuse.config.defaults import with_training_defaults
+from emdiffuse.project.creation import adaptation
 from emdiffuse.stores.pairs import open_pairs
 
 SIDE = 128
@@ -22,6 +24,9 @@ STRUCTURE = gaussian_filter(np.random.default_rng(0).normal(size=(4, SIDE, SIDE)
 FIELDS = 128 + 25 * STRUCTURE / STRUCTURE.std()
 SLICES = FIELDS[:1] * 0.7 + FIELDS * 0.3
 """Consecutive slices, which have most of their tissue in common."""
+DEEP = np.stack([np.cos(z / 7) * FIELDS[0] + np.sin(z / 7) * (FIELDS[1] - 128) for z in range(12)])
+DEEP += 128 - DEEP.mean((1, 2), keepdims=True)
+"""Slices whose tissue has changed entirely by the last one."""
 VOLUME = {"imagej": True, "resolution": (0.1, 0.1), "metadata": {"axes": "ZYX", "unit": "nm", "spacing": 20}}
 
 
@@ -94,9 +99,9 @@ def two_days():
             save(f"raw/{name}_{number}.tif", side(f"{name}{number}", truth)[0])
 
 
-def halves():
+def halves(form="{}/cell", truth=SLICES):
     for name in ("even", "odd"):
-        save(f"raw/{name}/cell.tif", scan(name, SLICES), **VOLUME)
+        save(f"raw/{form.format(name)}.tif", scan(name, truth), **VOLUME)
 
 
 def halves_as_slices():
@@ -231,6 +236,9 @@ def test_every_entrance_pairs_scans_whose_noise_is_independent(name, entrance, m
     ("write", "options", "truths", "spacing"),
     [
         (halves, "", [SLICES], 20),
+        (lambda: halves("cell_{}"), "", [SLICES], 20),
+        (lambda: halves(truth=DEEP), "--frames", [DEEP], 20),
+        (LAYOUTS["two scans"].write, "--frames", FIELDS[:2, None], None),
         (halves_as_slices, "--voxel-size 20,10,10", [SLICES], 20),
         (halves_as_slices, "", [SLICES], 1),
         (LAYOUTS["two scans"].write, "", FIELDS[:2, None], None),
@@ -256,6 +264,7 @@ def test_two_magnifications_are_restored_unless_training_is_asked_for(form):
             save(f"raw/{form.format(n=number, side=side)}.tif", scan(f"{number}{side}", image, noise=3))
     config, output = init("--raw", "raw")
     assert not config.models and len(config.datasets) == 4 and "`--train`" in output
+    run("init", "denoised", "--yes", "--raw", "raw", "--model", "emdiffuse-n")
     run("init", "trained", "--yes", "--raw", "raw", "--train")
     assert read_config("trained/config.yaml").models["sharpen"].datasets
 
@@ -268,3 +277,41 @@ def test_trained_denoiser_is_given_only_to_data_with_the_noise_of_its_pairs(nois
     assert [item.model for item in config.restorations if item.dataset == "new"] == [model]
     assert any(item.model == "denoise" for item in config.restorations), "the model is trained all the same"
     assert ("unlike that of the pairs" in output) == (model != "denoise")
+
+
+@pytest.mark.slow
+def test_scans_that_cannot_be_averaged_are_restored_alone():
+    LAYOUTS["two scans"].write()
+    save("raw/scan2/field_1.tif", scan("shorter", FIELDS[1, :-2]))
+    save("raw/scan1/field_2.tif", scan("once", FIELDS[2]))
+    config, _ = init("--raw", "raw", "--task", "emdiffuse-n")
+    sources = {dataset.source for dataset in config.datasets.values() if dataset.source}
+    assert sources == {f"raw/scan{n}/field_{field}.tif" for n, field in (("*", 0), (1, 1), (2, 1), (1, 2))}
+
+
+@pytest.mark.slow
+def test_volume_beside_its_projection_is_restored_and_not_taken_for_frames():
+    volume = scan("cell", DEEP)
+    save("raw/cell.tif", volume, **VOLUME)
+    save("raw/AVG_cell.tif", volume.mean(0))
+    config, _ = init("--raw", "raw")
+    assert not config.models and "raw/cell.tif" in [dataset.source for dataset in config.datasets.values()]
+
+
+def test_images_that_a_project_writes_beside_its_movie_are_not_trained_on():
+    save("movie.tif", movie("0", FIELDS[0])[0])
+    config, _ = init("--raw", "movie.tif", "--frames", "--task", "emdiffuse-n")
+    save("results/figures.tif", DEEP)
+    (pairs,) = (dataset_pairs(dataset).pairs for dataset in config.datasets.values() if dataset.pairs)
+    assert [pair.name for pair in pairs] == ["movie"]
+
+
+def test_adapt_takes_a_thickness_of_zero_over_that_of_the_instrument(monkeypatch):
+    def stop(job):
+        raise Converted(job.model)
+
+    save("cell.tif", scan("cell", DEEP), **VOLUME)
+    monkeypatch.setattr(adaptation._Stages, "train", lambda stages, resumes: stop(stages.job))
+    with pytest.raises(Converted) as stopped:
+        run("adapt", "cell.tif", "--out", "mine", "--instrument", "sbf-sem", "--thickness", "0")
+    assert stopped.value.args[0].thicknesses == (0, 0)
