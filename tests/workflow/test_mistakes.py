@@ -129,7 +129,7 @@ def test_unusable_data_end_with_one_line_errors(folder, commands):
     lines = snakemake(folder, commands, "--keep-going", *wanted)
     again = snakemake(folder, commands, "--keep-going", *wanted)
     for text in (lines, again):
-        last = [line for line in text[-len(datasets) - LAST :] if line.startswith("error: ")]
+        last = [line for line in text[-len(datasets) - LAST :] if re.match(r"error: .*\(see ", line)]
         assert len(last) == len(datasets), "\n".join(last)
         for name, dataset in datasets.items():
             (message,) = (line for line in last if f"logs/acquire/{name}.log" in line)

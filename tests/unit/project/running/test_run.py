@@ -110,7 +110,7 @@ def test_optional_packages_are_required_only_by_jobs_that_will_run_here(
     monkeypatch.setattr(run_module, "require_extra", missing)
     monkeypatch.setattr(run_module, "require_library", missing)
     datasets = {"volume": dataset(None, "warp"), "checked": dataset(1, "check"), "pairs": dataset(1, "warp")}
-    run.config = SimpleNamespace(datasets=datasets, export=export)
+    run.config = SimpleNamespace(datasets=datasets, export_formats={export} - {None})
     run.jobs = {job: ScheduledJob(job.split()[0], {"dataset": job.split()[1]}, [], "") for job in jobs}
     run.jobs["finished"] = ScheduledJob("register", {"dataset": "pairs"}, [], "", state="done")
     if error:

@@ -235,8 +235,7 @@ def test_grey_stored_as_colour_is_read(tmp_path, options):
     if "colormap" in options:
         coloured["colormap"] = options["colormap"] // np.array([[1], [2], [3]], np.uint16)
     else:
-        image = image.copy()
-        image.flat[5] += 1
+        image = np.stack([VOLUME[0] // n for n in (1, 2, 3)], 0 if "planarconfig" in options else -1)
     tifffile.imwrite(tmp_path / "b.tif", image, metadata=None, **coloured)
     with pytest.raises(DataError, match=r"b\.tif: .*colour"):
         open_source(str(tmp_path / "b.tif")).read(0, 1)
@@ -353,7 +352,7 @@ def one(location):
     return open_source(str(location)).read(0, 1)[0]
 
 
-@pytest.mark.parametrize("coloured", [0.001, 0.2])
+@pytest.mark.parametrize("coloured", [0.001, 0.4])
 def test_colour_annotations_over_a_grey_palette_are_read(tmp_path, coloured, caplog):
     """As written by Zeiss: some palette indices are colours, used by almost no pixel."""
     palette = np.stack([np.arange(256, dtype=np.uint16) * 257] * 3)
