@@ -155,8 +155,9 @@ class WorkflowRun:
         try:
             if any(dataset.pairs and dataset.alignment.method != "check" for dataset in datasets):
                 require_extra("pairs", "Registering image pairs")
-            for format in self.config.export_formats:
-                require_library(VolumeFormat(format), "export")
+            if any(job.rule == "export_result" for job in waiting):
+                for format in self.config.export_formats:
+                    require_library(VolumeFormat(format), "export")
         except EmdiffuseError as error:
             exit_with_error(error)
 
