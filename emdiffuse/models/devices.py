@@ -47,7 +47,7 @@ _GPU_LOCK = threading.RLock()
 
 def resolve_device(device: str) -> str:
     """Resolve "auto", "gpu", a GPU's number or PyTorch's name to a usable device, or raise `ConfigError`."""
-    device = device.lower()
+    asked = device = device.lower()
     has_apple_gpu = torch.backends.mps.is_available()
     if device == "auto":
         return _first_gpu() or ("mps" if has_apple_gpu else _cpu_instead_of_gpu())
@@ -60,7 +60,7 @@ def resolve_device(device: str) -> str:
     if kind not in ("cpu", "cuda", "mps") or (number and not number.isdecimal()):
         raise ConfigError(f"--device: there is no device '{device}'; give auto, cpu, gpu, cuda:0 or mps")
     if kind == "cuda":
-        _require_nvidia_gpu(device, int(number or 0))
+        _require_nvidia_gpu(asked, int(number or 0))
     if kind == "mps" and not (has_apple_gpu and int(number or 0) == 0):
         available = "it has one Apple GPU" if has_apple_gpu else "PyTorch finds no Apple GPU"
         raise ConfigError(

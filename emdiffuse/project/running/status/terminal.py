@@ -33,9 +33,10 @@ ROUTINE_MESSAGES = re.compile(
     r"|SLURM run ID|Job \S+ has been submitted|Cleaning up SLURM log"
     r"|This was a dry-run|Reasons:|Would remove|Complete log|Exiting because a job"
     r"|(WorkflowError:\s+)?At least one job did not"
-    r"|RuleException:\s+Called[^\n]*\s+Command .*(-rqx| --job | short-jobs )"
 )
 """How the routine messages begin that have no event."""
+FAILED_COMMAND = re.compile(r"RuleException:\s+Called[^\n]*\s+Command .*(-rqx| --job | short-jobs )")
+"""How Snakemake reports that a command of ours has failed."""
 MIN_LINE_SECONDS = 60
 """Least time between two lines on a stage that is not yet finished."""
 
@@ -49,7 +50,8 @@ def hide_routine_messages(own_jobs: Container[int]) -> None:
             return vars(record)["jobid"] not in own_jobs
         if event == LogEvent.JOB_INFO:  # a job of the user's rules is shown, unless it only collects targets
             return vars(record)["jobid"] not in own_jobs and bool(vars(record)["output"])
-        if event in ROUTINE_EVENTS or ROUTINE_MESSAGES.match(str(record.msg)):
+        text = str(record.msg)
+        if event in ROUTINE_EVENTS or ROUTINE_MESSAGES.match(text) or FAILED_COMMAND.match(text):
             return False
         if isinstance(record.msg, str) and event is None:
             record.msg = wrap_line(record.msg)

@@ -18,13 +18,12 @@ pytestmark = pytest.mark.slow
 
 @cache
 def logged_texts() -> list[str]:
-    """Return the texts that they log, with the number 7 for each value."""
+    """Return the texts in their code, with the number 7 for each value; some reach the log indirectly."""
     folders = (Path(package.__file__).parent for package in (snakemake, snakemake_executor_plugin_slurm))
     sources = (file.read_text(encoding="utf-8") for folder in folders for file in folder.rglob("*.py"))
     nodes = (node for source in sources if "logger." in source for node in ast.walk(ast.parse(source)))
-    calls = (node for node in nodes if isinstance(node, ast.Call) and "logger." in ast.unparse(node.func))
     texts = []
-    for node in (node for call in calls for node in ast.walk(call)):
+    for node in (node for node in nodes if isinstance(node, ast.Constant | ast.JoinedStr)):
         parts = node.values if isinstance(node, ast.JoinedStr) else [node]
         texts.append("".join(str(part.value) if isinstance(part, ast.Constant) else "7" for part in parts))
     return texts
