@@ -13,8 +13,8 @@ def printed(job: str, folder: Path) -> list[str]:
 
 
 def test_every_partition_has_two_gpu_nodes(cluster):
-    partitions = ("brief", "cpu", "few", "gpu", "idle", "owner")
-    listed = run("sinfo", "--noheader", "--Node", "--format=%N %R %c %G").splitlines()
+    partitions = ("brief", "cpu", "few", "gpu", "idle", "lab", "owner")
+    listed = run("sinfo", "--all", "--noheader", "--Node", "--format=%N %R %c %G").splitlines()
     assert sorted(line.split("(")[0] for line in listed) == [
         f"{node} {partition} 2 gpu:1" for node in ("n1", "n2") for partition in partitions
     ]

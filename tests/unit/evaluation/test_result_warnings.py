@@ -53,7 +53,8 @@ def shown_texts(config, capsys):
     capsys.readouterr()
     print_results(config, RESULTS, [job], [], has_report=False)
     texts = [html.unescape(re.sub(r"<[^>]+>", "", page)) for page in pages]
-    return [capsys.readouterr().err.replace("`", ""), *texts]
+    unwrapped = capsys.readouterr().err.replace("\n    ", " ")
+    return [unwrapped.replace("`", ""), *texts]
 
 
 def test_stored_warning_is_shown_everywhere_as_text_and_without_an_all_clear(capsys):
