@@ -87,7 +87,7 @@ def noise_variance(scan: NDArray[Any], target: NDArray[Any]) -> float:
     """Return the variance of the fine noise of a target (y, x), given an independent scan of equal contrast.
 
     The noise is what the target has in common with the difference of the two. NaN marks pixels without a
-    target. Coarse noise is left out, as it cannot be told from differences in brightness.
+    target. Coarse noise is left out, as it cannot be distinguished from differences in brightness.
     """
     is_known = np.isfinite(target)
     target = np.where(is_known, target, scan).astype(np.float32)

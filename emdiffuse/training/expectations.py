@@ -11,7 +11,7 @@ SECONDS_PER_DAY = 24 * 3600
 MIN_PUBLISHED_PATCHES = 200
 """Number of separate patches below which a large network that starts from scratch learns them by heart."""
 FEW_FIELDS = 4
-"""Number of fields up to which a gain can rarely be told from chance."""
+"""Number of fields up to which a gain can rarely be distinguished from chance."""
 
 
 def log_expectations(name: str, model: Model, fields: int, pixels: int) -> None:

@@ -33,7 +33,7 @@ from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import silence_logging
 
 COMPARED_IMAGES = 12
-"""Number of consecutive images by which a volume is told from a movie."""
+"""Number of consecutive images by which a volume is distinguished from a movie."""
 COMPARISON_WINDOW = 512
 """Side of their central part that is compared, in pixels."""
 MIN_LASTING_STRUCTURE = 0.55
