@@ -21,6 +21,7 @@ import time
 from pathlib import Path
 
 import numpy as np
+import PIL.Image
 import tifffile
 from matplotlib.figure import Figure
 from numpy.typing import NDArray
@@ -54,6 +55,12 @@ Image = NDArray[np.floating]
 def save(figure: Figure, name: str) -> None:
     """Write a figure as WebP, in which noisy tissue takes far less space than in a PNG."""
     figure.savefig(HERE / f"{name}.webp", pil_kwargs={"quality": 88})
+
+
+def convert(picture: str) -> None:
+    """Write a PNG of the working folder, such as a screenshot, as WebP."""
+    with PIL.Image.open(picture) as image:
+        image.convert("RGB").save(HERE / Path(picture).with_suffix(".webp"), quality=80, method=6)
 
 
 def panels(rows: list[dict[str, Image]], pixel: float | None, maps: tuple[str, ...] = ()) -> Figure:
@@ -213,7 +220,7 @@ def draw_check() -> None:
     emdiffuse.check("scan.tif").save("check.png")
     emdiffuse.check("sbf.tif", instrument="sbf-sem").save("check-volume.png")
     for name in ("check.png", "check-volume.png"):
-        shutil.copy(name, HERE)
+        convert(name)
 
 
 def draw_report() -> None:
@@ -226,7 +233,8 @@ def draw_report() -> None:
         page.goto((HERE.parents[1] / "results" / "report.html").as_uri())
         of_islet = page.locator(".overview tr, .overview + .note", has_text="islet")
         of_islet.evaluate_all("parts => parts.forEach(part => part.remove())")
-        page.screenshot(path=HERE / "report.png")
+        page.screenshot(path="report.png")
+    convert("report.png")
 
 
 def draw_view() -> None:
@@ -244,9 +252,10 @@ def draw_view() -> None:
             page.goto(address.strip())
             page.get_by_text("What you see is restored").wait_for()
             page.wait_for_timeout(15_000)  # the restored chunks are still on their way
-            page.screenshot(path=HERE / "view.png")
+            page.screenshot(path="view.png")
         finally:
             viewer.terminate()
+    convert("view.png")
 
 
 def draw_napari() -> None:
@@ -272,8 +281,9 @@ def draw_napari() -> None:
     while time.monotonic() < settled or "What you see is restored" not in widget.state.text():
         QApplication.processEvents()
         time.sleep(0.1)
-    viewer.screenshot(str(HERE / "napari.png"), canvas_only=False, flash=False)
+    viewer.screenshot("napari.png", canvas_only=False, flash=False)
     viewer.close()
+    convert("napari.png")
 
 
 if __name__ == "__main__":

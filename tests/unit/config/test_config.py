@@ -230,7 +230,7 @@ def calibrated(**changes):
     }
     config["models"]["gap6"]["datasets"] = ["apart"]
     config["datasets"]["apart"] = {
-        "source": str(ROOT / "docs/figures/check.png"),
+        "source": str(ROOT / "docs/figures/tensorboard.png"),
         "voxel_size": {"z": 1, "y": 1, "x": 1},
     }
     sampler = {"steps": 4, "samples": 4}
