@@ -27,7 +27,7 @@ from benchmarks.support.data import acquired, linear_interpolation, restore_stor
 from benchmarks.support.tables import Table
 from emdiffuse.acquisition.acquire import keep_every
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.stores.volume import open_volume
 
 ESTIMATORS = {

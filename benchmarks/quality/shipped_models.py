@@ -65,7 +65,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.metrics import fsim, psnr, ssim
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.restoration.planning.grids import slice_grid
+from emdiffuse.restoration.plans.grids import slice_grid
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.volume import open_volume
 

@@ -30,7 +30,7 @@ from benchmarks.support.data import Images, temporary_folder, tissue, to_uint8
 from benchmarks.support.instant_jobs import Seconds, planned_jobs, restoring_speed, run_job, time_projects
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import in_new_process
-from emdiffuse.restoration.planning.footprint import MAX_PROCESSES_PER_GPU
+from emdiffuse.restoration.plans.footprint import MAX_PROCESSES_PER_GPU
 
 CHECKOUT = Path(__file__).parents[2]
 SIGMA, TINY = 14, 128

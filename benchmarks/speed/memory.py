@@ -16,7 +16,7 @@ from benchmarks.support.data import temporary_folder, write_volume
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import in_new_process, peak_memory
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 
 SIZES = {"small": (22, 2048), "large": (44, 4096)}
 SETTINGS = {"dataset": "a", "model": "m", "tiling": {"fit": True}}

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 
 if TYPE_CHECKING:  # the package is imported late, so that a process can measure the memory of one stage
     from emdiffuse.config.datasets import Disturbances
     from emdiffuse.core.slice_grid import SliceGrid
-    from emdiffuse.restoration.planning.plan import Plan
+    from emdiffuse.restoration.plans.plan import Plan
 
 DEMO = Path(__file__).parents[2] / "resources" / "demo"
 """Real data, which `python resources/real_demo.py` writes."""

@@ -413,7 +413,7 @@ def restore(
     """
     from emdiffuse.models.devices import require_usable_gpu
     from emdiffuse.models.gpus import claimed_devices
-    from emdiffuse.restoration.planning.plan import read_plan
+    from emdiffuse.restoration.plans.plan import read_plan
     from emdiffuse.restoration.running.worker import restore as run
 
     worker_number, worker_count = parse_worker_slot(worker)
@@ -437,7 +437,7 @@ def restore(
 def stitch(plan: Path, worker: WorkerSlotOption = "1-of-1", done: DoneMarkerOption = None) -> None:
     """Build a worker's share of the coarser levels, the layer of empty regions and the scores."""
     from emdiffuse.restoration.output.stitch import stitch as run
-    from emdiffuse.restoration.planning.plan import read_plan
+    from emdiffuse.restoration.plans.plan import read_plan
 
     worker_number, worker_count = parse_worker_slot(worker)
     run(read_plan(plan), worker_number, worker_count, done)
@@ -449,7 +449,7 @@ def pyramid(plan: Path) -> None:
     from emdiffuse.evaluation.history import result_description
     from emdiffuse.evaluation.own_result import load_or_compare, restores_stack
     from emdiffuse.restoration.output.stitch import pyramid as run
-    from emdiffuse.restoration.planning.plan import read_plan
+    from emdiffuse.restoration.plans.plan import read_plan
     from emdiffuse.runtime.files.replacing import spread_permissions
 
     planned = read_plan(plan)

@@ -36,7 +36,7 @@ class Request:
     * precision: numerical precision of the network; see `models.networks.precision`.
     * repair: whether doubtful slices of a volume are restored like gaps, rather than refused.
     * stripes, brightness: whether stripes are removed, and the slices of a volume get the same brightness.
-    * tiling: tiles and blocks; by default of the size that suits the image (`planning.tile_size`).
+    * tiling: tiles and blocks; by default of the size that suits the image (`plans.tile_size`).
     * memory: memory for tiles that are computed on demand, in bytes.
     * align: whether the slices of a volume are aligned first; see `align_stack.aligned` for "if-needed",
       which is the default wherever gaps are filled.

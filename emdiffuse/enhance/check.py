@@ -61,10 +61,10 @@ from emdiffuse.evaluation.checks.weave import Weave, find_weave
 from emdiffuse.imaging.fill import with_mean_for_nan
 from emdiffuse.models.description import read_description
 from emdiffuse.models.importing import shipped_version
-from emdiffuse.restoration.planning.grids import slice_grid
+from emdiffuse.restoration.inputs.conditions import denoising_slices, neighbourhood
 from emdiffuse.restoration.planning.probes import MIN_WINDOW_SIDE, ProbeWindow, spread_windows
 from emdiffuse.restoration.planning.stack_survey import compare_stored_slices
-from emdiffuse.restoration.running.conditions import denoising_slices, neighbourhood
+from emdiffuse.restoration.plans.grids import slice_grid
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.runtime.progress import logger, progress

@@ -53,7 +53,7 @@ from emdiffuse.patches.provenance import Reference, reference_of
 from emdiffuse.restoration.corrections.denoising import fuse_array, posterior_mean
 from emdiffuse.restoration.planning.planner import draft_plan, with_noise_verdicts
 from emdiffuse.restoration.planning.probes import probe_stacks
-from emdiffuse.restoration.running.unfamiliar_noise import unfamiliar_noise
+from emdiffuse.restoration.planning.unfamiliar_noise import unfamiliar_noise
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.stores.volume import Volume

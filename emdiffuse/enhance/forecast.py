@@ -14,7 +14,7 @@ from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.acquisition.intensities.statistics import StackStatistics
 from emdiffuse.config import anisotropy_factor
 from emdiffuse.enhance.inputs import OpenedInput
-from emdiffuse.restoration.planning.plan import Plan, restored_voxel_size
+from emdiffuse.restoration.plans.plan import Plan, restored_voxel_size
 from emdiffuse.restoration.running.on_demand import RestoredVolume
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.disks import describe_failure

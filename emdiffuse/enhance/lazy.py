@@ -44,7 +44,7 @@ from emdiffuse.readers.corrected import as_upright
 from emdiffuse.readers.labels import open_labels, open_segmentation
 from emdiffuse.readers.measured import UncorrectedSource
 from emdiffuse.readers.tissue import tissue_provenances
-from emdiffuse.restoration.planning.plan import restored_origin, restored_voxel_size
+from emdiffuse.restoration.plans.plan import restored_origin, restored_voxel_size
 from emdiffuse.restoration.running.on_demand import RestoredVolume
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.manifest import Manifest

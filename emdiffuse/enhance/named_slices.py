@@ -34,7 +34,7 @@ from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.procedure import methods_paragraph
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.stacks import open_stack
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.runtime.mentions import filter_messages, with_user_paths
 from emdiffuse.runtime.progress import format_duration, logger, progress
 from emdiffuse.runtime.wording import abbreviated_list

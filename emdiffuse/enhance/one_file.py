@@ -36,15 +36,15 @@ from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.planning.plan import WORK_PREFIX, Plan, restored_origin, restored_voxel_size
 from emdiffuse.restoration.planning.planner import (
     announce_inversion,
     draft_plan,
     plan_chain,
     with_noise_verdicts,
 )
+from emdiffuse.restoration.planning.unfamiliar_noise import warn_if_noisy
+from emdiffuse.restoration.plans.plan import WORK_PREFIX, Plan, restored_origin, restored_voxel_size
 from emdiffuse.restoration.running.shards import OutputShards
-from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 from emdiffuse.runtime.computing_pool import computing_pool
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import swap_in, write_json

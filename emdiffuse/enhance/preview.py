@@ -8,7 +8,7 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import downscale_box, slice_around
 from emdiffuse.enhance.arrays import LazyArray
 from emdiffuse.imaging.figures import display_range, draw_panel, draw_scale_bar
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.plan import Plan
 
 PREVIEW_SIDE = 256
 """Largest side of the region that is shown, in restored pixels."""

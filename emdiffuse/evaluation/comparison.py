@@ -22,7 +22,7 @@ from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.evaluation.blocks import OutputGrid
 from emdiffuse.evaluation.truth_alignment import TruthAlignment, align_truth, crop_input, shifted_view
 from emdiffuse.restoration.output.intervals import uncertainty_floor
-from emdiffuse.restoration.planning.grids import slice_grid
+from emdiffuse.restoration.plans.grids import slice_grid
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.wording import format_sides
 from emdiffuse.stores.array import Box

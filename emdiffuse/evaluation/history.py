@@ -23,7 +23,7 @@ from emdiffuse.evaluation.procedure import (
     read_procedure,
 )
 from emdiffuse.restoration.output.stitch import describe_origin
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.facts import RestoredMetadata

@@ -27,8 +27,8 @@ from emdiffuse.evaluation.verdict import format_percent
 from emdiffuse.imaging.kept_detail import Detail
 from emdiffuse.imaging.resampling import block_means
 from emdiffuse.imaging.voxels import Voxels
-from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.restoration.planning.probes import ProbeWindow
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.runtime.errors import OutputError, StoreError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger

@@ -26,13 +26,13 @@ from emdiffuse.evaluation.training_history import training_sentences
 from emdiffuse.models.description import weights_hash
 from emdiffuse.models.importing import shipped_version, shipped_weights_hash
 from emdiffuse.models.retired import restoration_link, retired_model_of
-from emdiffuse.restoration.planning.plan import Plan, read_plan, restored_voxel_size
 from emdiffuse.restoration.planning.planner import (
     BLENDED_ESTIMATOR,
     CUBIC_ESTIMATOR,
     denoising_summary,
     has_wide_gaps,
 )
+from emdiffuse.restoration.plans.plan import Plan, read_plan, restored_voxel_size
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.wording import format_distance, join_with_and, plural, spell_count
 from emdiffuse.stores.facts import RestoredMetadata, VolumeMetadata, parse_metadata

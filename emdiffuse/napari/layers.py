@@ -21,7 +21,7 @@ from superqt.utils import ensure_main_thread
 from emdiffuse.enhance.arrays import LazyArray
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.napari.inputs import layer_anisotropy, set_geometry
-from emdiffuse.restoration.planning.plan import (
+from emdiffuse.restoration.plans.plan import (
     REMOVED_OUTPUT,
     is_denoising,
     restored_origin,

@@ -25,8 +25,8 @@ from emdiffuse.readers.measured import BlankMissingSlices
 from emdiffuse.readers.resampled import SquarePixelSource
 from emdiffuse.registration.stacks.aligned_source import AlignedSource
 from emdiffuse.registration.stacks.alignment_check import CachedVolume
-from emdiffuse.restoration.planning.grids import restoration_step
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.grids import restoration_step
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.progress import logger, silence_logging
 from emdiffuse.runtime.status import REPEAT_IN_WORKFLOW_LOG

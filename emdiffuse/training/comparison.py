@@ -45,8 +45,8 @@ from emdiffuse.imaging.slabs import slab_depth
 from emdiffuse.imaging.tuning import best_sigmas
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.held_out import HeldOutRegion, write_region_image
-from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.planning.planner import chain_from_settings, draft_plan, with_noise_verdicts
+from emdiffuse.restoration.plans.grids import slice_grid
 from emdiffuse.restoration.running.in_memory import restore_box
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 from emdiffuse.stores.volume import Volume, open_volume

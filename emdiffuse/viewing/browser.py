@@ -25,7 +25,7 @@ from emdiffuse.enhance.lazy import Restored, Scan
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers.measured import UncorrectedSource
-from emdiffuse.restoration.planning.plan import (
+from emdiffuse.restoration.plans.plan import (
     REMOVED_OUTPUT,
     is_denoising,
     restored_origin,

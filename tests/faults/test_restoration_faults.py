@@ -19,8 +19,8 @@ from safetensors.torch import load_file, save_file
 from emdiffuse.evaluation.history import result_description
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.output.verify import verify_restoration
-from emdiffuse.restoration.planning.plan import open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.plan import open_input, read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.array import Array

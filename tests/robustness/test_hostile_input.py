@@ -26,8 +26,8 @@ from emdiffuse.models.importing import import_model
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.readers import open_source
 from emdiffuse.readers.ome_images import find_images
-from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.runtime.errors import AccessError, DataError
 from emdiffuse.stores.volume import open_volume
 

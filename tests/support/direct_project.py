@@ -21,7 +21,7 @@ from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.running.data.cleaning import StoreCleaner
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import read_provenance

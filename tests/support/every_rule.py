@@ -26,7 +26,7 @@ from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.planning.plan import Plan, read_plan
+from emdiffuse.restoration.plans.plan import Plan, read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.facts import CalibrationMetadata

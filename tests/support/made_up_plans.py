@@ -14,8 +14,8 @@ from emdiffuse.decision.steps import Denoise, FillGaps
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.imaging.measures import CellMeasures
 from emdiffuse.restoration.output.assembly import TileValues
-from emdiffuse.restoration.planning.grids import output_intensity, slice_grid
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.grids import output_intensity, slice_grid
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.stores.array import create_array
 from emdiffuse.stores.facts import RestoredMetadata
 from emdiffuse.stores.provenance import stage_provenance

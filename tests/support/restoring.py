@@ -13,8 +13,8 @@ from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.dependencies import BUILD_KEY
-from emdiffuse.restoration.planning.plan import read_plan, write_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.plan import read_plan, write_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.stores import array
 from emdiffuse.stores.array import Array

@@ -4,7 +4,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.tiles import tiles_in_box
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.running.conditions import read_condition
+from emdiffuse.restoration.inputs.conditions import read_condition
 from emdiffuse.stores.grids import whole_box
 
 

@@ -31,6 +31,15 @@ FOUNDATIONS = {
     "runtime",
     "core",
 }
+FOLDER_LAYERS = {
+    "evaluation": ["metrics", "checks", "report"],
+    "models": ["networks", "neighbours"],
+    "project.running": ["data", "status", "cluster"],
+    "registration": ["stacks", "pairs"],
+    "restoration": ["plans", "inputs", "corrections", "output", "planning", "running"],
+    "runtime": ["files", "slurm"],
+}
+"""The folders of a package, from the lowest to the highest."""
 
 
 @functools.cache
@@ -91,6 +100,16 @@ def test_no_stage_imports_a_later_one():
                 name for name in modules if not name.startswith(("evaluation.metrics.", "restoration."))
             }
         assert not packages_of(modules) & set(STAGES[index + 1 :]), stage
+
+
+@pytest.mark.parametrize("package", FOLDER_LAYERS)
+def test_no_folder_imports_a_higher_one(package):
+    root, folders = PACKAGE.joinpath(*package.split(".")), FOLDER_LAYERS[package]
+    assert {path.parent.name for path in root.glob("*/__init__.py")} == set(folders)
+    for index, folder in enumerate(folders):
+        higher = tuple(f"{package}.{name}." for name in folders[index + 1 :])
+        for path in (root / folder).rglob("*.py"):
+            assert not [name for name in imported_modules(path) if f"{name}.".startswith(higher)], path
 
 
 def test_imaging_imports_only_runtime_and_the_core():

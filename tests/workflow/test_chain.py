@@ -15,7 +15,7 @@ import zarr
 from restoring import content, flip
 from small_project import RESTORED, Project
 
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.volume import open_volume
 

@@ -13,7 +13,7 @@ from small_project import Project
 
 from emdiffuse.config.stages import RULES_BY_STAGE
 from emdiffuse.project.rules import RULES
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.running.shards import OutputShards
 
 

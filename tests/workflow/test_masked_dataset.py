@@ -10,7 +10,7 @@ import tifffile
 from small_project import Project
 
 import emdiffuse
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.writers import write

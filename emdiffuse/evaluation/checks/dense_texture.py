@@ -26,10 +26,10 @@ from emdiffuse.imaging.noise import is_scanned_along_columns
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.corrections.cell_spectra import BAND_CENTRES, CELL_SIZE, band_powers, pool_powers
 from emdiffuse.restoration.corrections.dense_tissue import erased_tissue
+from emdiffuse.restoration.inputs.conditions import read_image
+from emdiffuse.restoration.inputs.views import NetworkView
 from emdiffuse.restoration.planning.probes import ProbeWindow
-from emdiffuse.restoration.running.conditions import read_image
 from emdiffuse.restoration.running.removal_probes import RemovalProbes
-from emdiffuse.restoration.running.views import NetworkView
 from emdiffuse.stores.intensity import from_network_units, to_network_units
 from emdiffuse.stores.volume import Volume
 

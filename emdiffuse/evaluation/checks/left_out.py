@@ -31,8 +31,8 @@ from emdiffuse.imaging.fill import with_mean_for_nan
 from emdiffuse.imaging.noise import haar_noise
 from emdiffuse.imaging.tuning import best_sigmas
 from emdiffuse.imaging.warping import gaussian_blur
-from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.planning.probes import ProbeWindow
+from emdiffuse.restoration.plans.grids import slice_grid
 from emdiffuse.stores.volume import Volume
 
 KEPT_PER_SIDE = 4

@@ -30,7 +30,7 @@ from emdiffuse.evaluation.report.verdicts import check_section, full_verdict
 from emdiffuse.evaluation.report.viewer import build_viewer_data
 from emdiffuse.evaluation.result_warnings import result_warnings
 from emdiffuse.evaluation.verdict import Gain, format_percent
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.facts import EMPTY_LAYER, RestoredMetadata
 from emdiffuse.stores.findings import Finding, affected_slices

@@ -8,7 +8,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Tiling
 from emdiffuse.evaluation.report.pictures import RestorationView
-from emdiffuse.restoration.planning.plan import open_input, read_plan
+from emdiffuse.restoration.plans.plan import open_input, read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
 
 SMALL_TILES = Tiling(tile=192, halo=16, blend=16)

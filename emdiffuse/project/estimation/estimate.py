@@ -30,9 +30,9 @@ from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.rules import RULES
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrivals import LAST_COMPLETE, stacks_ending_at
-from emdiffuse.restoration.planning.footprint import memory_mb
-from emdiffuse.restoration.planning.grids import tile_axes
-from emdiffuse.restoration.planning.tile_size import fit_tiling
+from emdiffuse.restoration.plans.footprint import memory_mb
+from emdiffuse.restoration.plans.grids import tile_axes
+from emdiffuse.restoration.plans.tile_size import fit_tiling
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.pairs import open_pairs

@@ -353,7 +353,7 @@ class Adoption:
 
 
 def _read_plan(file: Path) -> Any:
-    from emdiffuse.restoration.planning.plan import read_plan  # slow to import
+    from emdiffuse.restoration.plans.plan import read_plan  # slow to import
 
     return read_plan(file)
 

@@ -15,7 +15,7 @@ from emdiffuse.models.importing import is_copy
 from emdiffuse.models.retired import retired_model_in
 from emdiffuse.patches.provenance import matches_settings
 from emdiffuse.restoration.planning.begun import has_finished_result, is_of_this_release
-from emdiffuse.restoration.planning.plan import marker_file, matches_plan, read_plan
+from emdiffuse.restoration.plans.plan import marker_file, matches_plan, read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.manifest import Manifest, describe_loss

@@ -20,7 +20,7 @@ from emdiffuse.project.jobs.job_list import JobList
 from emdiffuse.project.jobs.obstacles import StoreDependencies
 from emdiffuse.project.patch_settings import model_with_patch_settings
 from emdiffuse.project.running.data.keeping import RawData
-from emdiffuse.restoration.planning.plan import marker_file
+from emdiffuse.restoration.plans.plan import marker_file
 from emdiffuse.training.provenance import UNFINISHED_MARKER, code_of
 from emdiffuse.writers.export_record import planned_path, spoilt_export
 

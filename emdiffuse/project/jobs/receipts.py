@@ -71,7 +71,7 @@ def fingerprint(rule: str, record: Path) -> str | None:
                 steps = [decision.get(key) for key in ("model", "denoiser", "sampler")]
                 return digest(decision["made"]["hash"], steps)
             case "plan":
-                from emdiffuse.restoration.planning.plan import read_plan
+                from emdiffuse.restoration.plans.plan import read_plan
 
                 plan = read_plan(record)
                 return digest(

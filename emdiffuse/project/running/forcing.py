@@ -24,8 +24,8 @@ from emdiffuse.project.jobs.orders import keep_foreign_outputs
 from emdiffuse.project.rules import PARENT_RULES
 from emdiffuse.project.running.data.remaking import store_dependencies
 from emdiffuse.project.running.status.jobs import ScheduledJob, plan_path, with_dependents
-from emdiffuse.restoration.output.written import discard_chunks
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
+from emdiffuse.restoration.running.written import discard_chunks
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.permissions import remember_permissions

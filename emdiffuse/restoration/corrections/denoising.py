@@ -33,8 +33,8 @@ from emdiffuse.models.neighbours.student import fuse_by_student
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.dense_tissue import TypicalCell, erased_tissue
 from emdiffuse.restoration.corrections.particles import ground_weight, hide_particles
-from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.restoration.running.noise import tile_noise
+from emdiffuse.restoration.inputs.noise import tile_noise
+from emdiffuse.restoration.plans.plan import Plan
 
 
 class NoisyStack(NamedTuple):

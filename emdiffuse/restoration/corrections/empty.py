@@ -24,7 +24,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, relative_to, shape_of
 from emdiffuse.imaging.uniform import uniform_value
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import Volume

@@ -15,7 +15,7 @@ from emdiffuse.core.boxes import Box
 from emdiffuse.models.filters import upsample_cells
 from emdiffuse.restoration.corrections.empty import EmptyRegions
 from emdiffuse.restoration.corrections.tissue_border import TissueBorder
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.stores.volume import Volume
 
 Fade = EmptyRegions | TissueBorder

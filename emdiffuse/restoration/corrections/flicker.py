@@ -20,7 +20,7 @@ from numpy.typing import NDArray
 from emdiffuse.config import MINIMUM_FACTOR
 from emdiffuse.core.boxes import Box
 from emdiffuse.restoration.corrections.local_flicker import local_flicker
-from emdiffuse.restoration.planning.plan import Plan, with_matched_ranges
+from emdiffuse.restoration.plans.plan import Plan, with_matched_ranges
 from emdiffuse.stores.intensity import Intensity, to_network_units
 from emdiffuse.stores.volume import Volume
 

@@ -26,7 +26,7 @@ from emdiffuse.acquisition.intensities.slice_flicker import (
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.imaging.measures import CellMeasures
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.cells import CellStatistics
 from emdiffuse.stores.intensity import IntensityScaling, to_network_units

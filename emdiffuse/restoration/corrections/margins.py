@@ -17,7 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, expand, relative_to, shape_of
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.stores.intensity import MEDIAN_RADIUS
 from emdiffuse.stores.volume import Volume
 

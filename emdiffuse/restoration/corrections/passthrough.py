@@ -19,7 +19,7 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import expand, relative_to
 from emdiffuse.imaging.fill import OPEN_CANVAS_DISTANCE, fill_mask, open_canvas_mask
 from emdiffuse.restoration.corrections.margins import unmeasured_mask
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import particle_mask, to_network_units
 from emdiffuse.stores.volume import Volume

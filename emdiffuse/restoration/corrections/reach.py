@@ -15,7 +15,7 @@ measured, and *generated* ones lie between them. Three settings of the sampler n
 from emdiffuse.core.boxes import Box, expand
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.restoration.corrections.consistency import affected_output_slices
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.plan import Plan
 
 EVEN_RADIUS = 2
 """Slices on each side that a real slice may be interpolated from."""

@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.restoration.corrections.trust import CellVerdicts, judge_cells, mean_verdict
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.stores.volume import Volume
 
 WeightMap = NDArray[np.float32]

@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, expand, relative_to
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume
 

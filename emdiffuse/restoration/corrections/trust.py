@@ -35,8 +35,8 @@ from emdiffuse.decision.decision import SHIPPED_DENOISER
 from emdiffuse.imaging.measures import CellMeasures
 from emdiffuse.imaging.polarity import BRIGHT_MEMBRANE_THRESHOLD
 from emdiffuse.models.description import read_description
-from emdiffuse.restoration.planning.plan import PerSlice, Plan, with_matched_ranges
-from emdiffuse.restoration.running.conditions import nearest_trusted_slices
+from emdiffuse.restoration.inputs.conditions import nearest_trusted_slices
+from emdiffuse.restoration.plans.plan import PerSlice, Plan, with_matched_ranges
 from emdiffuse.stores.cells import MIN_TISSUE_FRACTION, CellStatistics
 from emdiffuse.stores.record import StoredCellStatistics, cell_statistics
 from emdiffuse.stores.volume import Volume

@@ -50,7 +50,7 @@ from emdiffuse.restoration.corrections.reach import (
 from emdiffuse.restoration.corrections.shares import PixelVerdicts
 from emdiffuse.restoration.corrections.tissue_border import read_enlarged_input
 from emdiffuse.restoration.output.intervals import interval_bounds, uncertainty_floor
-from emdiffuse.restoration.planning.plan import BOUND_OUTPUTS, REMOVED_OUTPUT, Plan, with_matched_ranges
+from emdiffuse.restoration.plans.plan import BOUND_OUTPUTS, REMOVED_OUTPUT, Plan, with_matched_ranges
 from emdiffuse.stores.intensity import IntensityScaling
 from emdiffuse.stores.volume import Volume
 

@@ -27,7 +27,7 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import Box, overlapping_cells, relative_to, shape_of
 from emdiffuse.core.tiles import worker_indices
 from emdiffuse.restoration.corrections.empty import BIN_SIZE, MIN_CONTRAST, NOISE_FACTOR, EmptyRegions
-from emdiffuse.restoration.planning.plan import (
+from emdiffuse.restoration.plans.plan import (
     Plan,
     kept_slabs,
     open_input,
@@ -36,7 +36,7 @@ from emdiffuse.restoration.planning.plan import (
     restored_origin,
     restored_voxel_size,
 )
-from emdiffuse.restoration.planning.successor import exchange_with_result
+from emdiffuse.restoration.plans.successor import exchange_with_result
 from emdiffuse.runtime.errors import DamagedChunkError, StoreError
 from emdiffuse.runtime.files.atomic import atomic_file, write_json
 from emdiffuse.runtime.files.moving import discard, remove

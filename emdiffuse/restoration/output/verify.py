@@ -8,7 +8,7 @@ groups.
 from pathlib import Path
 
 from emdiffuse.config import layout
-from emdiffuse.restoration.planning.plan import create_output, read_plan
+from emdiffuse.restoration.plans.plan import create_output, read_plan
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import mark_unfinished
 from emdiffuse.stores.verification import find_lost_files, report_lost_files

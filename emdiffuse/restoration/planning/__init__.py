@@ -1,1 +1,1 @@
-"""Planning: what is to be restored, with which settings and on which grid."""
+"""Planning: examine the input, make a plan for it, and find out which work remains."""

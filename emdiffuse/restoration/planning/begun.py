@@ -10,9 +10,9 @@ from emdiffuse.config import Restoration, Sampler
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.retired import retired_models_behind
 from emdiffuse.restoration.planning.dependencies import PER_SLICE_FIELDS
-from emdiffuse.restoration.planning.earlier_results import stored_tiling, with_earlier_defaults
-from emdiffuse.restoration.planning.plan import Plan, matches_plan, read_plan
-from emdiffuse.restoration.planning.provenance import complete_sampler
+from emdiffuse.restoration.plans.earlier_results import stored_tiling, with_earlier_defaults
+from emdiffuse.restoration.plans.plan import Plan, matches_plan, read_plan
+from emdiffuse.restoration.plans.provenance import complete_sampler
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.shards import lost_files
 from emdiffuse.stores.array import Array

@@ -22,8 +22,8 @@ from emdiffuse.models.description import model_provenance
 from emdiffuse.restoration.corrections import local_flicker
 from emdiffuse.restoration.corrections.reach import required_box, with_thick_slices
 from emdiffuse.restoration.corrections.tissue_border import fading_gap_count
-from emdiffuse.restoration.planning.plan import PerSlice, Plan, restored_voxel_size
-from emdiffuse.restoration.running.conditions import NEIGHBOUR_RADIUS, nearest_trusted_slices
+from emdiffuse.restoration.inputs.conditions import NEIGHBOUR_RADIUS, nearest_trusted_slices
+from emdiffuse.restoration.plans.plan import PerSlice, Plan, restored_voxel_size
 from emdiffuse.runtime.memory import current_build_digest, fingerprint
 from emdiffuse.stores.context import context_slices
 from emdiffuse.stores.digests import Digests, slice_digests

@@ -53,20 +53,20 @@ from emdiffuse.restoration.planning.begun import (
     with_stored_defaults,
 )
 from emdiffuse.restoration.planning.clean_models import is_too_noisy_for
-from emdiffuse.restoration.planning.earlier_results import add_missing_manifest, remove_tile_store
-from emdiffuse.restoration.planning.footprint import memory_mb
-from emdiffuse.restoration.planning.grids import output_intensity, restoration_step, slice_grid
-from emdiffuse.restoration.planning.plan import Plan, open_input, write_plan
-from emdiffuse.restoration.planning.provenance import (
+from emdiffuse.restoration.planning.renewal import renew_store
+from emdiffuse.restoration.planning.skipping import estimate_tiles, save_expected_tiles
+from emdiffuse.restoration.planning.unfamiliar_noise import warn_if_noisy
+from emdiffuse.restoration.planning.untrained_gaps import describe_untrained_gaps
+from emdiffuse.restoration.plans.earlier_results import add_missing_manifest, remove_tile_store
+from emdiffuse.restoration.plans.footprint import memory_mb
+from emdiffuse.restoration.plans.grids import output_intensity, restoration_step, slice_grid
+from emdiffuse.restoration.plans.plan import Plan, open_input, write_plan
+from emdiffuse.restoration.plans.provenance import (
     complete_sampler,
     intervals_provenance,
     restoration_provenance,
 )
-from emdiffuse.restoration.planning.renewal import renew_store
-from emdiffuse.restoration.planning.tile_size import fit_tiling
-from emdiffuse.restoration.planning.untrained_gaps import describe_untrained_gaps
-from emdiffuse.restoration.running.skipping import estimate_tiles, save_expected_tiles
-from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
+from emdiffuse.restoration.plans.tile_size import fit_tiling
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.inputs import require_not_an_input
 from emdiffuse.runtime.files.outputs import require_replaceable_file

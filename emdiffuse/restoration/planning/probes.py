@@ -19,7 +19,7 @@ from emdiffuse.core.boxes import round_up_to_multiple
 from emdiffuse.core.tiles import TILE_MULTIPLE
 from emdiffuse.imaging.fill import fill_mask
 from emdiffuse.imaging.sampling import spread_positions, tissue_windows
-from emdiffuse.restoration.running.conditions import denoising_slices, read_condition
+from emdiffuse.restoration.inputs.conditions import denoising_slices, read_condition
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume
 

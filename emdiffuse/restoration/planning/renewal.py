@@ -25,7 +25,7 @@ from pathlib import Path
 from emdiffuse.acquisition.conversion.checksums import has_lost_sources
 from emdiffuse.restoration.planning.begun import keeps_finished_result, was_finished_by_this_release
 from emdiffuse.restoration.planning.dependencies import BUILD_KEY, slab_digests
-from emdiffuse.restoration.planning.plan import (
+from emdiffuse.restoration.plans.plan import (
     MARKER_PATTERNS,
     WORK_PREFIX,
     Plan,
@@ -34,7 +34,7 @@ from emdiffuse.restoration.planning.plan import (
     pyramid_voxel_size,
     work_folder,
 )
-from emdiffuse.restoration.planning.successor import (
+from emdiffuse.restoration.plans.successor import (
     begin_successor,
     describe_replacement,
     discard_needless_successor,

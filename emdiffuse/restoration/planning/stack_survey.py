@@ -24,7 +24,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.registration.stacks.alignment_check import CachedVolume
 from emdiffuse.registration.stacks.spacing import spacing_for_denoising
 from emdiffuse.restoration.corrections.denoising import denoise
-from emdiffuse.restoration.running.conditions import neighbourhood
+from emdiffuse.restoration.inputs.conditions import neighbourhood
 from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import Volume
 

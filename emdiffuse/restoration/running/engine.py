@@ -15,8 +15,8 @@ from itertools import tee
 from typing import TYPE_CHECKING
 
 from emdiffuse.core.tiles import Tile, batch_tiles
-from emdiffuse.restoration.planning.footprint import DRIVER_MB, gpu_batch_size, memory_mb, tile_bytes
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.footprint import DRIVER_MB, gpu_batch_size, memory_mb, tile_bytes
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.runtime.errors import ConfigError, ModelError
 from emdiffuse.runtime.machine import available_memory
 from emdiffuse.runtime.progress import logger

@@ -20,10 +20,10 @@ from emdiffuse.restoration.corrections.exposure import LocalExposure
 from emdiffuse.restoration.corrections.faint_tissue import faint_exposure
 from emdiffuse.restoration.corrections.flicker import removed_flicker_fraction
 from emdiffuse.restoration.corrections.surfaces import with_measured_brightness
+from emdiffuse.restoration.inputs.views import NetworkView
 from emdiffuse.restoration.running.prediction import ModelInput, make_batch, predict
 from emdiffuse.restoration.running.prepared import SliceEstimate, SliceSource, TileSlices
 from emdiffuse.restoration.running.second_pass import with_ground_from_second_pass
-from emdiffuse.restoration.running.views import NetworkView
 
 NETWORK_WEIGHT = 2 / 3
 """Weight of the network in a gap that is `Plan.blended`; the benchmark `voxel_sizes` measures its gain."""

@@ -9,11 +9,11 @@ import torch
 
 from emdiffuse.core.tiles import Tile
 from emdiffuse.restoration.corrections.filled_in import interpolation_error
-from emdiffuse.restoration.running.conditions import nearest_trusted_slices
+from emdiffuse.restoration.inputs.conditions import nearest_trusted_slices
+from emdiffuse.restoration.inputs.views import NetworkView
 from emdiffuse.restoration.running.prediction import ModelInput, predict
 from emdiffuse.restoration.running.prepared import SliceEstimate, SliceSource, TileSlices
 from emdiffuse.restoration.running.second_pass import with_ground_from_second_pass
-from emdiffuse.restoration.running.views import NetworkView
 
 
 @with_ground_from_second_pass

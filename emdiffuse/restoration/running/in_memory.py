@@ -9,9 +9,9 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import Box
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.output.assembly import assemble, blend_tiles
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.planning.skipping import needed_tiles
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.restoration.running.engine import Engine
-from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.stores.volume import Volume
 
 

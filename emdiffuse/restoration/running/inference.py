@@ -25,7 +25,7 @@ from emdiffuse.models.devices import translate_device_errors
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.precision import arithmetic_settings
 from emdiffuse.restoration.output.assembly import TileValues
-from emdiffuse.restoration.planning.footprint import tile_bytes
+from emdiffuse.restoration.plans.footprint import tile_bytes
 from emdiffuse.restoration.running.gaps import restore_gaps
 from emdiffuse.restoration.running.images import restore_images
 from emdiffuse.restoration.running.prepared import SliceEstimate, SliceSource, TileSlices

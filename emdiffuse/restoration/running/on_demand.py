@@ -37,17 +37,17 @@ from emdiffuse.restoration.corrections.reach import (
     with_thick_slices,
 )
 from emdiffuse.restoration.corrections.trust import with_verdicts
-from emdiffuse.restoration.planning.plan import REMOVED_OUTPUT, Plan, is_denoising, with_matched_ranges
-from emdiffuse.restoration.planning.planner import draft_plan, with_measurements
-from emdiffuse.restoration.running.conditions import (
+from emdiffuse.restoration.inputs.conditions import (
     nearest_trusted_slices,
     neighbourhood,
     read_condition,
     read_image,
 )
+from emdiffuse.restoration.planning.planner import draft_plan, with_measurements
+from emdiffuse.restoration.planning.skipping import is_computed
+from emdiffuse.restoration.planning.unfamiliar_noise import warn_if_noisy
+from emdiffuse.restoration.plans.plan import REMOVED_OUTPUT, Plan, is_denoising, with_matched_ranges
 from emdiffuse.restoration.running.engine import Engine, EvaluationCallback
-from emdiffuse.restoration.running.skipping import is_computed
-from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 from emdiffuse.runtime.progress import Progress
 from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.array import Array

@@ -17,9 +17,9 @@ from torch import Tensor
 from emdiffuse.core.batch import Batch
 from emdiffuse.models.inference import SampleNoiseSource, blend_with_scan
 from emdiffuse.restoration.corrections.denoising import restore_bounded
-from emdiffuse.restoration.running.noise import tile_noise
+from emdiffuse.restoration.inputs.noise import tile_noise
+from emdiffuse.restoration.inputs.views import NetworkView, restore_in_views
 from emdiffuse.restoration.running.prepared import SliceEstimate, SliceSource, TileSlices
-from emdiffuse.restoration.running.views import NetworkView, restore_in_views
 
 
 class ModelInput(NamedTuple):

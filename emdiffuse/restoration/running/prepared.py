@@ -43,13 +43,13 @@ from emdiffuse.restoration.corrections.local_flicker import LocalFlicker, local_
 from emdiffuse.restoration.corrections.margins import substitution_weights, unmeasured_mask
 from emdiffuse.restoration.corrections.particles import Particles, find_particles
 from emdiffuse.restoration.corrections.shares import PixelVerdicts
-from emdiffuse.restoration.planning.footprint import CARRIED_SLICES, tiles_per_region
-from emdiffuse.restoration.planning.plan import Plan, with_matched_ranges
-from emdiffuse.restoration.planning.tile_size import fit_tiling
-from emdiffuse.restoration.running.conditions import denoising_slices, read_image
-from emdiffuse.restoration.running.noise import tile_noise
+from emdiffuse.restoration.inputs.conditions import denoising_slices, read_image
+from emdiffuse.restoration.inputs.noise import tile_noise
+from emdiffuse.restoration.inputs.views import NetworkView
+from emdiffuse.restoration.plans.footprint import CARRIED_SLICES, tiles_per_region
+from emdiffuse.restoration.plans.plan import Plan, with_matched_ranges
+from emdiffuse.restoration.plans.tile_size import fit_tiling
 from emdiffuse.restoration.running.removal_probes import MAX_CACHED_BLOCKS, RemovalProbes
-from emdiffuse.restoration.running.views import NetworkView
 from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.context import context_slices
 from emdiffuse.stores.intensity import to_published_range

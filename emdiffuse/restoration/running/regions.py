@@ -18,12 +18,12 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.tiles import Tile
 from emdiffuse.restoration.output.assembly import TileValues, assemble, blend_tiles
-from emdiffuse.restoration.planning.footprint import MAX_CONCURRENT_SHARDS
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.planning.skipping import canvas_value, needed_tiles
+from emdiffuse.restoration.plans.footprint import MAX_CONCURRENT_SHARDS
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.inference import map_on_threads, tile_thread_count
 from emdiffuse.restoration.running.shards import Index, OutputShards
-from emdiffuse.restoration.running.skipping import canvas_value, needed_tiles
 from emdiffuse.restoration.running.strips import StripStore
 from emdiffuse.runtime.progress import WorkCancelled
 from emdiffuse.runtime.threads import background_writer

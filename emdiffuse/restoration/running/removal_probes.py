@@ -27,7 +27,7 @@ from emdiffuse.restoration.corrections.cell_spectra import CELL_SIZE, EPSILON, b
 from emdiffuse.restoration.corrections.denoising import scan_and_result
 from emdiffuse.restoration.corrections.dense_tissue import TypicalCell, typical_of_probes
 from emdiffuse.restoration.corrections.particles import hide_particles
-from emdiffuse.restoration.running.views import NetworkView
+from emdiffuse.restoration.inputs.views import NetworkView
 from emdiffuse.runtime.threads import ThreadSafeCache
 
 BLOCK_CELLS = 96

@@ -20,9 +20,9 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import Box, bounding_box, intersect
 from emdiffuse.core.tiles import Tile, TileAxis, require_worker, tile_support
 from emdiffuse.restoration.corrections.reach import required_box
-from emdiffuse.restoration.planning.footprint import REGION_SHAPE
-from emdiffuse.restoration.planning.plan import Plan, kept_slabs, open_plan_array
-from emdiffuse.restoration.running.skipping import expected_tiles
+from emdiffuse.restoration.planning.skipping import expected_tiles
+from emdiffuse.restoration.plans.footprint import REGION_SHAPE
+from emdiffuse.restoration.plans.plan import Plan, kept_slabs, open_plan_array
 
 Index = tuple[int, ...]
 

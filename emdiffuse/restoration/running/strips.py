@@ -31,7 +31,7 @@ from emdiffuse.restoration.output.assembly import (
     to_intensities,
     to_numpy,
 )
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.plans.plan import Plan
 from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.stores.intensity import to_network_units
 from emdiffuse.stores.volume import Volume

@@ -26,12 +26,12 @@ from emdiffuse.models.description import model_provenance
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.output.assembly import TileValues
-from emdiffuse.restoration.planning.footprint import MAX_PROCESSES_PER_GPU
-from emdiffuse.restoration.planning.plan import Plan, open_input
+from emdiffuse.restoration.planning.skipping import needed_tiles
+from emdiffuse.restoration.plans.footprint import MAX_PROCESSES_PER_GPU
+from emdiffuse.restoration.plans.plan import Plan, open_input
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.regions import ShardRegion
 from emdiffuse.restoration.running.shards import Index, OutputShards, assign_workers, region_index
-from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.restoration.running.strips import StripStore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.permissions import remove_until_rewritten

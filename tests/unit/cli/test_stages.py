@@ -14,8 +14,8 @@ from project_stages import run, run_stages
 
 import emdiffuse
 from emdiffuse.models.description import read_description
-from emdiffuse.restoration.output.written import discard_chunks
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
+from emdiffuse.restoration.running.written import discard_chunks
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, StoreError
 
 DATASET = json.dumps({"source": "a.tif", "voxel_size": {"z": 10, "y": 10, "x": 10}, "auto_correct": False})

@@ -24,10 +24,10 @@ from emdiffuse.core.tiles import (
     worker_indices,
 )
 from emdiffuse.models.specs import NativeSpec, UnetSpec
-from emdiffuse.restoration.planning.footprint import NATIVE_BYTES_PER_VALUE
-from emdiffuse.restoration.planning.grids import tile_axes
-from emdiffuse.restoration.planning.tile_size import COST_TOLERANCE, MAX_TILE_BYTES, fit_tiling
-from emdiffuse.restoration.running.noise import cos_sin, logarithm, noise_field
+from emdiffuse.restoration.inputs.noise import cos_sin, logarithm, noise_field
+from emdiffuse.restoration.plans.footprint import NATIVE_BYTES_PER_VALUE
+from emdiffuse.restoration.plans.grids import tile_axes
+from emdiffuse.restoration.plans.tile_size import COST_TOLERANCE, MAX_TILE_BYTES, fit_tiling
 
 factors = st.one_of(
     st.integers(2, 12).map(Fraction), st.fractions(2, 12, max_denominator=8).filter(lambda f: f >= 2)

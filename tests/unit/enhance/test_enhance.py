@@ -13,8 +13,8 @@ from emdiffuse.config import Restoration, Sampler
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.readers import open_source
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.stores.volume import open_volume

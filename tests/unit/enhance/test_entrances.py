@@ -13,7 +13,7 @@ import emdiffuse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation.own_result import load_or_compare
 from emdiffuse.models.description import weights_hash
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 
 pytestmark = pytest.mark.slow
 

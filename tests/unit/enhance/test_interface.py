@@ -33,8 +33,8 @@ from emdiffuse.enhance.arrays import LazyArray
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.enhance.watch import watch
 from emdiffuse.restoration.output.stitch import stitch
-from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.stores.array import Array

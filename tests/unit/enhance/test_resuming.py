@@ -12,7 +12,7 @@ import emdiffuse
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.enhance import one_file
 from emdiffuse.enhance.settings import Enhancement, with_settings
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.stores.array import Array
 
 

@@ -9,7 +9,7 @@ from emdiffuse.config import layout
 from emdiffuse.evaluation import history
 from emdiffuse.evaluation.procedure import CitedModel
 from emdiffuse.restoration.output.stitch import pyramid
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.stores.facts import DenoisingSummary, RestoredMetadata
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.writers.stamps import methods_entry

@@ -20,8 +20,8 @@ from emdiffuse.evaluation import own_result
 from emdiffuse.evaluation.own_result import compare_result, load_or_compare
 from emdiffuse.evaluation.result_warnings import result_warnings
 from emdiffuse.restoration.output.stitch import pyramid
-from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import Array
 

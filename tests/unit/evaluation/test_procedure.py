@@ -22,7 +22,7 @@ from emdiffuse.evaluation.report.methods import describe_model_origin
 from emdiffuse.models.description import model_provenance, read_description, weights_hash
 from emdiffuse.models.importing import import_model
 from emdiffuse.restoration.planning.planner import BLENDED_ESTIMATOR, CUBIC_ESTIMATOR, make_plan
-from emdiffuse.restoration.planning.provenance import restoration_provenance
+from emdiffuse.restoration.plans.provenance import restoration_provenance
 from emdiffuse.stores.facts import DenoisingSummary, RestoredMetadata, VolumeMetadata
 from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.provenance import stage_provenance, write_with_backup

@@ -31,8 +31,8 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.precision import dtype_for
 from emdiffuse.models.processes import Batch, NativeProcess
 from emdiffuse.restoration.output.stitch import stitch
-from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.interruption import Interrupted, StopRequest

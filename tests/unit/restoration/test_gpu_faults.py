@@ -24,9 +24,9 @@ from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.processes import Batch
 from emdiffuse.restoration.output import assembly
-from emdiffuse.restoration.planning.footprint import gpu_batch_size
-from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.footprint import gpu_batch_size
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.survey import InputSurvey

@@ -31,10 +31,10 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.registration.register import register
 from emdiffuse.registration.stacks import measuring
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.output.written import describe_kept
-from emdiffuse.restoration.planning.plan import kept_slabs, open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.plan import kept_slabs, open_input, read_plan
 from emdiffuse.restoration.running.worker import restore
+from emdiffuse.restoration.running.written import describe_kept
 from emdiffuse.runtime import journal
 from emdiffuse.runtime.errors import DataError, OutputError
 from emdiffuse.runtime.files.additions import MANIFEST

@@ -15,8 +15,8 @@ from emdiffuse.models.description import PUBLISHED_SCHEDULE, ModelDescription, O
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import UnetSpec
-from emdiffuse.restoration.planning.plan import read_plan, write_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.plan import read_plan, write_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.stores.intensity import Intensity, to_network_units, to_published_range
 

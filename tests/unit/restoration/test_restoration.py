@@ -17,8 +17,8 @@ from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.restoration.output.intervals import interval_bounds, uncertainty_floor
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError, ModelError, StoreError
 from emdiffuse.stores.facts import CalibrationMetadata

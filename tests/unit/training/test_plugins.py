@@ -15,7 +15,7 @@ from emdiffuse.config.settings import parse
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.plugin import PluginNetwork, plugin_spec
 from emdiffuse.models.processes import Batch
-from emdiffuse.restoration.planning.tile_size import fit_tiling
+from emdiffuse.restoration.plans.tile_size import fit_tiling
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.training.provenance import training_provenance

@@ -22,7 +22,7 @@ from emdiffuse.project.running.cluster.gpus import resources_of_rule
 from emdiffuse.project.running.invocation import parse_minutes
 from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.jobs import ScheduledJob
-from emdiffuse.restoration.planning.footprint import DRIVER_MB
+from emdiffuse.restoration.plans.footprint import DRIVER_MB
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.training.slurm import sbatch_options

@@ -40,7 +40,7 @@ from emdiffuse.project.running.data.unlisted import (
     unlisted_exports,
     unlisted_results,
 )
-from emdiffuse.restoration.planning.plan import WORK_PREFIX
+from emdiffuse.restoration.plans.plan import WORK_PREFIX
 from emdiffuse.runtime.errors import OutputError, StoreError
 from emdiffuse.runtime.files import hdf5_additions
 from emdiffuse.runtime.files.additions import NO_GRID, added_attributes

@@ -25,8 +25,8 @@ from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.rules import PARENT_RULES, RULES
 from emdiffuse.project.running.folder import enter_run_folder, is_running
 from emdiffuse.project.running.status.jobs import JobRecord, ScheduledJob, is_newer, job_subject, plan_path
-from emdiffuse.restoration.output.written import describe_kept, measure_progress
-from emdiffuse.restoration.planning.plan import WORK_PREFIX, Plan, read_plan
+from emdiffuse.restoration.plans.plan import WORK_PREFIX, Plan, read_plan
+from emdiffuse.restoration.running.written import describe_kept, measure_progress
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.paths import files_below

@@ -20,8 +20,8 @@ from emdiffuse.models.networks.build import UNet, build_network, load_network
 from emdiffuse.models.networks.weights import SCHEDULE_BUFFERS, import_published, save_model
 from emdiffuse.models.processes import NativeProcess
 from emdiffuse.models.specs import UnetSpec
-from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import EmdiffuseError, ModelError
 

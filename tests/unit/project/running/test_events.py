@@ -38,7 +38,7 @@ from emdiffuse.project.rules import AUXILIARY_RULES, RULES
 from emdiffuse.project.running import events
 from emdiffuse.project.running.folder import hold_lock, is_running
 from emdiffuse.project.running.status.jobs import JobRecord, ScheduledJob
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.runtime.journal import partial_store
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.status import BRIEF_VARIABLE, SNAPSHOT_VARIABLE, earlier_log

@@ -11,7 +11,7 @@ from emdiffuse.config.layout import RESULTS
 from emdiffuse.models.backups import backup_folder
 from emdiffuse.project.running.forcing import discard_forced, require_remakable
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.provenance import backup_path

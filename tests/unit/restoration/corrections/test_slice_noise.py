@@ -14,7 +14,7 @@ from emdiffuse.imaging.noise import BLOCK, Spectra, noise_power
 from emdiffuse.models.description import read_description
 from emdiffuse.restoration.corrections import trust
 from emdiffuse.restoration.planning.clean_models import is_too_noisy_for
-from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
+from emdiffuse.restoration.planning.unfamiliar_noise import warn_if_noisy
 
 SECTIONS = simulated.tissue()[:36].reshape(12, 3, 184, 184).mean(1)
 

@@ -11,9 +11,10 @@ from made_up_plans import plan_for, tissue, volume_of, with_stores
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.restoration.output import stitch, written
+from emdiffuse.restoration.output import stitch
 from emdiffuse.restoration.output.stitch import SummaryBuilder
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running import written
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.array import Array, create_array

@@ -16,12 +16,12 @@ from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.decision.steps import FillGaps
 from emdiffuse.project.running.folder import back_up_records
-from emdiffuse.restoration.output.written import discard_chunks
-from emdiffuse.restoration.planning import provenance
 from emdiffuse.restoration.planning.begun import read_started_plan, with_stored_choices
-from emdiffuse.restoration.planning.plan import read_plan, write_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans import provenance
+from emdiffuse.restoration.plans.plan import read_plan, write_plan
 from emdiffuse.restoration.running.worker import restore
+from emdiffuse.restoration.running.written import discard_chunks
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import digest, stage_provenance

@@ -13,8 +13,8 @@ from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.models.description import weights_hash
-from emdiffuse.restoration.planning.plan import matches_plan, read_plan
 from emdiffuse.restoration.planning.planner import denoising_summary, has_wide_gaps, make_plan
+from emdiffuse.restoration.plans.plan import matches_plan, read_plan
 from emdiffuse.runtime.errors import ConfigError, DataError, OutputError
 from emdiffuse.stores.facts import CalibrationMetadata
 from emdiffuse.stores.volume import open_volume

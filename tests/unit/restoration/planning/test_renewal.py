@@ -16,10 +16,10 @@ from restoring import content, cut, settings
 
 from emdiffuse.config import Restoration, layout
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning import dependencies
-from emdiffuse.restoration.planning.plan import kept_slabs
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.plan import kept_slabs
+from emdiffuse.restoration.running.written import discard_chunks
 from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import DamagedChunkError, OutputError, ReplacedError
 from emdiffuse.runtime.files.manifest import Manifest

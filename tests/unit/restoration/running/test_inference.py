@@ -19,9 +19,9 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import NativeNetwork, UNet, to_channels_last
 from emdiffuse.models.networks.compilation import CompiledNetwork
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.planning.footprint import gpu_batch_size
-from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.footprint import gpu_batch_size
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError

@@ -25,15 +25,15 @@ from emdiffuse.restoration.output import stitch as summaries
 from emdiffuse.restoration.output.assembly import TileValues, assemble, blend_tiles
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.output.verify import verify_restoration
-from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning import planner as planning
-from emdiffuse.restoration.planning.plan import open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.planning.skipping import needed_tiles
+from emdiffuse.restoration.plans.plan import open_input, read_plan
 from emdiffuse.restoration.running import shards
 from emdiffuse.restoration.running.shards import OutputShards
-from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.restoration.running.strips import pack_strip, unpack_strip
 from emdiffuse.restoration.running.worker import restore
+from emdiffuse.restoration.running.written import discard_chunks
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.progress import observe_progress
 from emdiffuse.stores import array

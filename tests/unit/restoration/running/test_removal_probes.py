@@ -7,8 +7,8 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.restoration.inputs.views import NetworkView
 from emdiffuse.restoration.running.removal_probes import RemovalProbes
-from emdiffuse.restoration.running.views import NetworkView
 
 WIDTH = 4096
 LEFT, RIGHT = np.s_[0:32, 0:64], np.s_[0:32, 4032:4096]

@@ -16,8 +16,8 @@ from sharing_a_card import load_exclusively, load_in_any_process
 from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.running import engine, worker
 from emdiffuse.runtime.progress import observe_progress
 

@@ -19,10 +19,10 @@ from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.restoration.corrections import denoising
 from emdiffuse.restoration.corrections.denoising import NoisyStack
 from emdiffuse.restoration.corrections.filled_in import interpolation_error
+from emdiffuse.restoration.inputs.views import NetworkView, restore_in_views
 from emdiffuse.restoration.running import gaps, images
 from emdiffuse.restoration.running.inference import TileRunner
 from emdiffuse.restoration.running.prepared import SliceCache, SliceSource
-from emdiffuse.restoration.running.views import NetworkView, restore_in_views
 from emdiffuse.stores.volume import open_volume
 
 VALUES = tissue(6, 16, 48)

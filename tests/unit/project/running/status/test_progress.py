@@ -24,7 +24,7 @@ from emdiffuse.project.running.configuration import ConfigOrigin
 from emdiffuse.project.running.folder import hold_lock
 from emdiffuse.project.running.status.jobs import JobRecord, ScheduledJob
 from emdiffuse.project.running.status.progress import StageStatus, format_progress, read_stages, run_folder
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.status import TRAINING_STATUS_FILE, Status, status_file

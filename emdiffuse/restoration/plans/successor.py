@@ -8,7 +8,7 @@ over by the exchange.
 from functools import partial
 
 from emdiffuse.config import layout
-from emdiffuse.restoration.planning.plan import (
+from emdiffuse.restoration.plans.plan import (
     Plan,
     matches_plan,
     pyramid_voxel_size,

@@ -33,7 +33,7 @@ from emdiffuse.restoration.corrections.tissue_border import (
     in_input_pixels,
     is_near_tissue,
 )
-from emdiffuse.restoration.planning.plan import Plan, open_input
+from emdiffuse.restoration.plans.plan import Plan, open_input
 from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.intensity import to_network_units

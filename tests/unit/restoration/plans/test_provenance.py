@@ -4,7 +4,7 @@ import pytest
 
 from emdiffuse.config import Restoration
 from emdiffuse.models.description import ModelDescription
-from emdiffuse.restoration.planning.provenance import complete_sampler
+from emdiffuse.restoration.plans.provenance import complete_sampler
 
 
 def model(task="vemdiffuse-i", variance=False, **keys):

@@ -11,8 +11,8 @@ from made_up_plans import DENOISING, MODEL, RANGE, plan_for, tissue, volume_of, 
 
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.decision.steps import Denoise, FillGaps
-from emdiffuse.restoration.planning import plan as plans
-from emdiffuse.restoration.planning.earlier_results import with_earlier_defaults
+from emdiffuse.restoration.plans import plan as plans
+from emdiffuse.restoration.plans.earlier_results import with_earlier_defaults
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.provenance import digest, stage_provenance
 from emdiffuse.stores.volume import open_volume

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 import torch
 
-from emdiffuse.restoration.running.noise import device_noise, noise_field, tile_noise
+from emdiffuse.restoration.inputs.noise import device_noise, noise_field, tile_noise
 
 
 def test_cell_is_the_box_muller_transform_of_the_words_of_its_counter():

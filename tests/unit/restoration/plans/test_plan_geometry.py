@@ -14,10 +14,11 @@ from emdiffuse.core.boxes import overlapping_cells, shape_of
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid, TileAxis, tile_support, tiles_in_box
 from emdiffuse.models.specs import NativeSpec, PluginSpec, Unet3dSpec
-from emdiffuse.restoration.planning import footprint, grids, probes
+from emdiffuse.restoration.planning import probes
 from emdiffuse.restoration.planning.probes import ProbeWindow
-from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.restoration.planning.untrained_gaps import describe_untrained_gaps
+from emdiffuse.restoration.plans import footprint, grids
+from emdiffuse.restoration.plans.tile_size import fit_tiling
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.array import SHARD_SHAPE
 from emdiffuse.stores.cached import CACHE_BYTES

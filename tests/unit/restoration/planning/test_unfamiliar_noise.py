@@ -5,7 +5,7 @@ import simulated
 from made_up_plans import volume_of
 
 from emdiffuse.models.description import read_description
-from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
+from emdiffuse.restoration.planning.unfamiliar_noise import warn_if_noisy
 
 
 @pytest.mark.parametrize(

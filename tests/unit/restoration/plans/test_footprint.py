@@ -10,8 +10,8 @@ from helpers import write_volume
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.restoration.planning.footprint import LIBRARY_MB
 from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.plans.footprint import LIBRARY_MB
 from emdiffuse.stores.array import Array
 
 # A separate process, because the peak never falls. It runs the small volume first, then the large one.
@@ -19,7 +19,7 @@ STAGE = """
 import json, math, sys
 from pathlib import Path
 from emdiffuse.config import Restoration
-from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.runtime.allocator import keep_freed_memory

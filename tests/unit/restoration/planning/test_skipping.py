@@ -21,9 +21,10 @@ from emdiffuse.core.tiles import Tile
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.planning.plan import open_input, read_plan
+from emdiffuse.restoration.planning import skipping
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.restoration.running import regions, skipping
+from emdiffuse.restoration.plans.plan import open_input, read_plan
+from emdiffuse.restoration.running import regions
 from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError

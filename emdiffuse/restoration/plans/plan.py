@@ -41,12 +41,12 @@ from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.decision.steps import HasSteps, ReturnedDetail, Steps
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.imaging.voxels import Voxels
-from emdiffuse.restoration.planning.earlier_plans import (
+from emdiffuse.restoration.plans.earlier_plans import (
     unlisted_steps,
     unversioned_checksum,
     without_retired_fields,
 )
-from emdiffuse.restoration.planning.grids import tile_axes
+from emdiffuse.restoration.plans.grids import tile_axes
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_atomically, write_json
 from emdiffuse.runtime.files.disks import read_regular_file
@@ -95,7 +95,7 @@ class Plan(Record, HasSteps):
     * replaced: the weight with which denoised slices enter the result too, which needs a `denoising_step`.
     * denoised: if there is a denoiser, the weight of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
-    * matched_ranges: true in every new plan, so that `restoration.planning.earlier_results` knows others.
+    * matched_ranges: true in every new plan, so that `restoration.plans.earlier_results` knows others.
     * published_range: whether the network sees the authors' range. A stored plan may lack it although its
       model needs it, and then keeps its contrast, so that its shards match.
     * inverted: 1 for the slices with bright membranes, whose following gap the network sees inverted.

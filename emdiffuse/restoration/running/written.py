@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from emdiffuse.restoration.planning.plan import Plan, kept_slabs
-from emdiffuse.restoration.planning.successor import begin_successor
+from emdiffuse.restoration.plans.plan import Plan, kept_slabs
+from emdiffuse.restoration.plans.successor import begin_successor
 from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.stores.array import Array, slab_depth

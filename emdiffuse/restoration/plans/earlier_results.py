@@ -4,8 +4,8 @@ from pathlib import Path
 
 from emdiffuse.config import Restoration, Sampler, Tiling
 from emdiffuse.models.description import ModelDescription
-from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.restoration.planning.tile_size import fit_tiling
+from emdiffuse.restoration.plans.plan import Plan
+from emdiffuse.restoration.plans.tile_size import fit_tiling
 from emdiffuse.runtime.files.additions import MANIFEST, list_nodes, read_attributes
 from emdiffuse.runtime.files.manifest import write_manifest
 from emdiffuse.runtime.files.moving import remove

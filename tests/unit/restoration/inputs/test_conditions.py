@@ -5,7 +5,7 @@ import pytest
 from made_up_plans import RANGE, tissue, volume_of
 
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.restoration.running import conditions
+from emdiffuse.restoration.inputs import conditions
 
 VALUES = tissue(9, 10, 13)
 

@@ -12,7 +12,7 @@ from itertools import product
 from emdiffuse.config import Tiling
 from emdiffuse.core.tiles import TILE_MULTIPLE, TileAxis
 from emdiffuse.models.specs import NativeSpec, NetworkSpec, PluginSpec
-from emdiffuse.restoration.planning.footprint import NATIVE_BYTES_PER_VALUE
+from emdiffuse.restoration.plans.footprint import NATIVE_BYTES_PER_VALUE
 
 MAX_TILE_BYTES = 8e8
 """Bytes that a network may need for one tile. A kept pixel took 4 to 10 % less time than with 0.6 GB, but

@@ -5,7 +5,7 @@ import json
 import numpy as np
 from made_up_plans import plan_for, volume_of
 
-from emdiffuse.restoration.output.written import describe_kept
+from emdiffuse.restoration.running.written import describe_kept
 from emdiffuse.stores.array import slab_depth
 
 
