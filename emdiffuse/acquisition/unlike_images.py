@@ -15,8 +15,9 @@ from emdiffuse.config import Config, Dataset, layout
 from emdiffuse.config.companions import without_companions
 from emdiffuse.config.extensions import extension_of, stem_of
 from emdiffuse.config.names import sanitise_name
+from emdiffuse.config.paths import Folders, names_file
 from emdiffuse.config.settings import has_surrogates
-from emdiffuse.config.sources import is_slice_file, matching_files, names_file, parse_source
+from emdiffuse.config.sources import is_slice_file, matching_files, parse_source
 from emdiffuse.readers import open_source
 from emdiffuse.readers.separate_images import are_separate_images
 from emdiffuse.readers.series import require_same_format
@@ -30,13 +31,14 @@ from emdiffuse.stores.provenance import SourceFile, digest, file_sha256, recorde
 SEPARATOR = "#"
 
 
-def split_unlike_images(config: Config, results: Path) -> Config:
+def split_unlike_images(config: Config, results: Path, searched: Folders = ()) -> Config:
     """Return a configuration in which each folder of unlike images is replaced by its images."""
     compared = config.supporting_datasets()
     compared |= {item.dataset for item in config.restorations if item.truth or item.second_scan}
     parts = {
-        name: _parts(name, dataset, results) if name not in compared and _may_be_split(dataset) else {}
+        name: _parts(name, dataset, results, searched)
         for name, dataset in config.datasets.items()
+        if name not in compared and _may_be_split(dataset)
     }
     if not any(parts.values()):
         return config
@@ -44,11 +46,11 @@ def split_unlike_images(config: Config, results: Path) -> Config:
         raise ConfigError(f"datasets.{min(taken)}: an image of another dataset gets this name; rename it")
     datasets: dict[str, Dataset] = {}
     for name, dataset in config.datasets.items():
-        datasets |= parts[name] or {name: dataset}
+        datasets |= parts.get(name) or {name: dataset}
     restorations = [
         item.but(dataset=name)
         for item in config.restorations
-        for name in parts[item.dataset] or [item.dataset]
+        for name in parts.get(item.dataset) or [item.dataset]
     ]
     return config.but(datasets=datasets, restorations=tuple(restorations))
 
@@ -74,7 +76,7 @@ def _may_be_split(dataset: Dataset) -> bool:
     return bool(is_series and not (may_be_stack or dataset.combines or dataset.tissue_mask))
 
 
-def _parts(name: str, dataset: Dataset, results: Path) -> dict[str, Dataset]:
+def _parts(name: str, dataset: Dataset, results: Path, searched: Folders) -> dict[str, Dataset]:
     """Return a dataset for each image of a folder; none if it stays one dataset."""
     files = _files_of(str(dataset.source))
     if any(has_surrogates(str(file)) for file in files):  # its job asks for another name
@@ -82,7 +84,7 @@ def _parts(name: str, dataset: Dataset, results: Path) -> dict[str, Dataset]:
     earlier = {
         source.path: source
         for source in _earlier_images(name, dataset, results, is_empty=not files)
-        if names_file(str(dataset.source), Path(source.path))
+        if names_file(str(dataset.source), Path(source.path), searched)
     }
     converted = {source.path: source.bytes for source in _recorded(results, escape(name))}
     is_converted = all(converted.get(str(file)) == file.stat().st_size for file in files)

@@ -199,6 +199,11 @@ def listed_images(results: Path, dataset: str) -> Path:
     return receipts(results) / "images" / f"{dataset}.json"
 
 
+def recipient(results: Path, dataset: str) -> Path:
+    """Return the file that names the group to which the results of a dataset were last handed over."""
+    return receipts(results) / "groups" / f"{dataset}.txt"
+
+
 def receipts(results: Path) -> Path:
     """Return the folder with the receipt of each finished job, in one subfolder per stage."""
     return results / "receipts"

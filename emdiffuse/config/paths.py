@@ -5,6 +5,7 @@ An existing path is taken literally, relative to the working directory. Otherwis
 already converted may be missing, since they are often archived.
 """
 
+import glob
 import os
 import re
 from collections.abc import Callable, Sequence
@@ -18,7 +19,7 @@ from emdiffuse.config.entries import Entries
 from emdiffuse.config.models import Model
 from emdiffuse.config.settings import Section, path_keys
 from emdiffuse.config.shipped import MODEL_ALIASES, SHIPPED_TASKS, model_folder, retired_model_named
-from emdiffuse.config.sources import FORMAT_BY_SCHEME, parse_source, source_text
+from emdiffuse.config.sources import FORMAT_BY_SCHEME, is_pattern, location_of, parse_source, source_text
 from emdiffuse.runtime.errors import ConfigError, collected_in, with_others
 from emdiffuse.runtime.extras import install_advice
 from emdiffuse.runtime.paths import make_absolute
@@ -64,6 +65,32 @@ def resolve_entry_paths(
 def existing_path(text: str, folders: Folders, exists: Callable[[str], bool]) -> str | None:
     """Return the first interpretation of a path that exists, or None."""
     return next((path for path in _candidate_paths(text, folders) if exists(path)), None)
+
+
+def names_file(source: str, file: Path, folders: Folders = ()) -> bool:
+    """Return whether a source stands for a recorded file, or for a folder that holds it. Neither need exist.
+
+    A file that was found in one of the `folders` may have an absolute path, from before the project moved.
+    """
+    paths = [file, *file.parents[:-1]]
+    as_typed, expanded, *beside = _candidate_paths(location_of(source), folders)
+    for location in {as_typed, expanded, *beside}:
+        pattern = _as_pattern(os.path.relpath(location))
+        if any(Path(os.path.relpath(path)).full_match(pattern) for path in paths):
+            return True
+        if Path(location).resolve() in map(Path.resolve, paths):
+            return True
+
+    # What is found in the working directory keeps its relative path, and so needs no such allowance.
+    elsewhere = {os.path.relpath(location) for location in beside} - {os.path.relpath(expanded)}
+    tails = (Path(*(part for part in Path(location).parts if part != "..")) for location in elsewhere)
+    patterns = [Path("**", _as_pattern(str(tail))) for tail in tails if tail.parts]
+    has_moved = file.is_absolute() and not file.exists()
+    return has_moved and any(path.full_match(pattern) for path in paths for pattern in patterns)
+
+
+def _as_pattern(location: str) -> str:
+    return re.sub(r"\{\w+\}", "*", location) if is_pattern(location) else glob.escape(location)
 
 
 def describe_search(text: str, folders: Folders) -> str:

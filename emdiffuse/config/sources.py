@@ -267,29 +267,11 @@ def source_files(source: PathLike) -> list[Path]:
     return [path / marker for marker in markers if (path / marker).is_file()]
 
 
-def names_file(source: str, file: Path) -> bool:
-    """Return whether a source stands for a file, or for a folder that holds it. Neither need exist.
-
-    A relative source may also have been found beside the configuration, if the file is gone.
-    """
-    text = parse_source(source).path
-    if inner := _HDF5_WITH_SLASH.match(text):  # `parse_source` sees this only while the file exists
-        text = inner[1]
-    expanded = os.path.expanduser(os.path.expandvars(text))  # noqa: PTH111 (the user may be unknown)
-    return any(_names_path(Path(os.path.normpath(reading)), file) for reading in {text, expanded})
-
-
-def _names_path(location: Path, file: Path) -> bool:
-    paths = [Path(os.path.normpath(path)) for path in (file, *file.parents[:-1])]
-    if location.resolve() in (path.resolve() for path in paths):
-        return True
-    tail = Path(*(part for part in location.parts if part != ".."))
-    pattern = re.sub(r"\{\w+\}", "*", str(tail)) if is_pattern(str(tail)) else glob.escape(str(tail))
-    if not file.exists():
-        return bool(tail.parts) and any(
-            path.full_match(Path("**", pattern)) or path.full_match(pattern) for path in paths
-        )
-    return is_pattern(str(tail)) and file.match(pattern)
+def location_of(source: str) -> str:
+    """Return the path or the pattern of a source, which need not exist, without any path inside a file."""
+    path = parse_source(source).path
+    inner = _HDF5_WITH_SLASH.match(path)  # `parse_source` sees this only while the file exists
+    return inner[1] if inner else path
 
 
 def require_source(source: str, name: ParsedSource) -> None:

@@ -22,6 +22,7 @@ from emdiffuse.acquisition.unlike_images import split_unlike_images
 from emdiffuse.config import Alignment, Config, Dataset, Model, Restoration, layout
 from emdiffuse.config.defaults import with_defaults, with_training_defaults
 from emdiffuse.config.instruments import IF_NEEDED
+from emdiffuse.config.paths import Folders
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import (
     SHIPPED_TASKS,
@@ -55,12 +56,14 @@ class Project(Config):
     """A configuration that lists every model and restoration.
 
     A restoration whose steps are decided has the models that it most likely gets, and `requests` has what the
-    user wrote for it, under its `key`. `written` is the configuration as the user wrote it.
+    user wrote for it, under its `key`. `written` is the configuration as the user wrote it, and
+    `searched` has the folders in which its paths were looked for after the working directory.
     """
 
     is_complete: ClassVar[bool] = True
     requests: dict[str, ProjectRequest] = Field(default_factory=dict, exclude=True)
     written: Config | None = Field(None, exclude=True, repr=False)
+    searched: tuple[Path, ...] = Field((), exclude=True, repr=False)
 
     def is_decided(self, item: Restoration) -> bool:
         """Return whether the job `decide` chooses the steps of a restoration."""
@@ -84,16 +87,20 @@ class Project(Config):
         return {**self.model_dump(mode="json"), "requests": requests}
 
 
-def complete_config(config: Config, where: str = "config", folder: Path = Path()) -> Project:
+def complete_config(
+    config: Config, where: str = "config", folder: Path = Path(), searched: Folders = ()
+) -> Project:
     """Return the configuration of a run's `folder` with all its entries; errors begin with `where`."""
     if isinstance(config, Project):
         return config
-    config = split_unlike_images(without_untrainable_models(config, folder), folder / layout.RESULTS)
+    config = split_unlike_images(
+        without_untrainable_models(config, folder), folder / layout.RESULTS, searched
+    )
     project = _complete_entries(config, where, folder)
     images = _unmarked_images(config, project, folder)
     if images:
         project = _complete_entries(config.but(datasets=config.datasets | images), where, folder)
-    return project.but(written=config)
+    return project.but(written=config, searched=tuple(searched))
 
 
 def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str, Dataset]:

@@ -7,8 +7,10 @@ from pathlib import Path
 from emdiffuse.acquisition.unlike_images import record_images
 from emdiffuse.config import Restoration, layout
 from emdiffuse.evaluation.report.handing_over import Delivery, folder_contents
+from emdiffuse.project.jobs.job_list import JobList
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.writers.export_record import export_of, migrate_export
 from emdiffuse.writers.sent_folders import SentFolders, published_columns
@@ -28,9 +30,13 @@ def hand_over(
     record_images(config, results)
     groups = defaultdict(list)
     is_complete: dict[Path, bool] = {}  # for each thing that is sent: the folder of a group, or else a result
+    errors = []
     for item in config.exported_restorations:
         delivery = Delivery(item, None) if item.key in refused else _delivery(judge, item, item.key in done)
         group = config.datasets[item.dataset].group or ""
+        if group and delivery.export and (doubt := _assign(judge.jobs, item.dataset, group)):
+            delivery = Delivery(item, None)
+            errors += [doubt] if doubt not in errors else []
         groups[group].append(delivery)
         if group not in spared and (name := group or (delivery.export and delivery.export.path.name)):
             sent = layout.delivery_folder(results) / name
@@ -39,7 +45,6 @@ def hand_over(
     wanted = {group: folder_contents(config, results, group, members) for group, members in groups.items()}
     columns = published_columns(results) if spared else config.published_notes
     folders = SentFolders(results, wanted, columns)
-    errors = []
     for group in (group for group in folders.groups if group not in spared):
         try:
             folders.build(group)
@@ -72,3 +77,21 @@ def _delivery(judge: Judge, item: Restoration, is_done: bool) -> Delivery:
     folder = layout.delivery_folder(results, config.datasets[item.dataset].group)
     may_stay = not (export.absent_from(folder) or export.loss()) and raw.is_source_of(origin, export.files[0])
     return Delivery(item, export if may_stay else None, is_outdated=True)
+
+
+def _assign(jobs: JobList, dataset: str, group: str) -> str | None:
+    """Record that a dataset belongs to a group, or else return why that is in doubt.
+
+    Without the raw data, a corrected group looks like a new order whose file is still to arrive at that path.
+    """
+    name = jobs.project.datasets[dataset].part_of or dataset
+    file = layout.recipient(jobs.results, name)
+    earlier = file.read_text(encoding="utf-8", errors="replace") if file.exists() else None
+    if earlier not in (None, group) and jobs.raw[jobs.project.origin(dataset)].loss:
+        return (
+            f"error: datasets.{name}: its result was made for {earlier}, and without its raw data it is not "
+            f"given to {group}; bring these or, if it is the same specimen, delete {file}"
+        )
+    if earlier != group:
+        write_atomically(file, group)
+    return None

@@ -42,7 +42,7 @@ class ConfigOrigin:
         """Return the configuration of the run in a `folder`. Its raw data may still have to be made."""
         config = validate(values, self._label, self._folders(folder), require_raw=False)
         with errors_at_their_lines(values, self._label, self._folders(folder)):
-            return complete_config(config, self._label, folder)
+            return complete_config(config, self._label, folder, self._folders(folder))
 
     def missing_raw_data(self, config: Config, name: str, folder: Path) -> str | None:
         """Return the error message if the raw data of a dataset are neither present nor converted."""

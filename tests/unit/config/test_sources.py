@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from emdiffuse.config import sources
-from emdiffuse.config.sources import names_file, parse_source, pattern_for, source_files, without_wildcards
+from emdiffuse.config.paths import names_file
+from emdiffuse.config.sources import parse_source, pattern_for, source_files, without_wildcards
 from emdiffuse.runtime.errors import DataError
 
 
@@ -109,3 +110,19 @@ def test_file_urls_of_windows_name_a_drive_or_a_server(monkeypatch):
 @pytest.mark.parametrize("source", ["raw/a.h5", "raw/a.h5:/data", "raw/a.h5/data", "raw", "raw/*.h5"])
 def test_source_names_its_file_even_if_that_is_gone(source):
     assert names_file(source, Path("raw/a.h5")) and not names_file(source, Path("other/a.h5"))
+
+
+@pytest.mark.parametrize("source", ["a.tif", "*.tif", "scans"])
+@pytest.mark.parametrize(
+    ("found_in", "is_named"),
+    [
+        ("config", True),
+        ("/before/the/move/config", True),
+        ("meier", False),
+        ("meier/config", False),
+        ("/data/meier", False),
+    ],
+)
+def test_relative_source_names_only_files_in_the_searched_folders(source, found_in, is_named):
+    file = Path(found_in, "scans/a.tif" if source == "scans" else "a.tif")
+    assert names_file(source, file, [Path("config").absolute(), Path()]) == is_named

@@ -166,10 +166,29 @@ def test_result_of_another_source_is_not_delivered(group, has_old_files):
     assert "there is no 'another order'" in direct_project.raw(source="another order").refusal
 
 
-def test_result_of_archived_files_is_delivered():
+def test_source_that_is_only_the_end_of_the_old_path_is_another_one():
+    hand_over(in_group("meier"))
+    Path("stack").rename("archive")
+    assert "there is no '04.tif'" in direct_project.raw(source="04.tif").refusal
+    direct_project.build_folders(in_group("meier", source="04.tif"))
+    assert contents(EXPORTED).keys() == {"meier/index.html"}
+
+
+@pytest.mark.parametrize("is_being_copied", [False, True])
+def test_result_of_lost_files_reaches_another_group_only_if_that_is_confirmed(is_being_copied):
     hand_over(in_group("meier"))
     shutil.rmtree("stack")
-    hand_over(in_group("rossi"))
+    if is_being_copied:
+        Path("stack").mkdir()
+        direct_project.file_of(4).touch()
+    assert not direct_project.build_folders(in_group("meier"))
+    assert contents(EXPORTED / "meier").keys() == FILES
+    direct_project.build_folders(without_the_specimen())
+    for _ in range(2):
+        (error,) = direct_project.build_folders(in_group("rossi"))
+        assert contents(EXPORTED).keys() == {"rossi/index.html"}
+    Path(error.split()[-1]).unlink()
+    assert not hand_over(in_group("rossi"))
     assert contents(EXPORTED / "rossi").keys() == FILES
 
 

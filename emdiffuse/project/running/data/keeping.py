@@ -9,8 +9,9 @@ from collections.abc import Callable, Iterator
 from functools import cached_property
 from pathlib import Path
 
-from emdiffuse.config import Config, layout
+from emdiffuse.config import layout
 from emdiffuse.config.sources import parse_source
+from emdiffuse.project.completion import Project
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.stores.provenance import metadata_file
 
@@ -25,7 +26,7 @@ class RawData:
 
     def __init__(
         self,
-        config: Config,
+        config: Project,
         results: Path,
         is_forced: Callable[[Path], bool] = lambda file: False,
         has_rule: Callable[[Path], bool] = lambda file: False,
@@ -44,7 +45,8 @@ class RawData:
 
     def read(self, name: str) -> RawInput:
         """Return the raw data of a dataset as they are now."""
-        return RawInput(self.config.datasets[name], name, layout.acquired_store(self.results, name))
+        store = layout.acquired_store(self.results, name)
+        return RawInput(self.config.datasets[name], name, store, self.config.searched)
 
     def forget(self) -> None:
         """Look at the files again, as a user's rule may have made them."""

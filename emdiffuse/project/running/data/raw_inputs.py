@@ -26,8 +26,9 @@ from emdiffuse.acquisition.conversion.provenance import (
     selection_in_file,
 )
 from emdiffuse.acquisition.conversion.remote import keep_recorded_checksum, remote_change
-from emdiffuse.config import Config, Dataset, layout
-from emdiffuse.config.sources import MARKER_FILES, is_pattern, names_file, parse_source, source_files
+from emdiffuse.config import Dataset, layout
+from emdiffuse.config.paths import Folders, names_file
+from emdiffuse.config.sources import MARKER_FILES, is_pattern, parse_source, source_files
 from emdiffuse.project.running.data.losses import MAX_HASHED_BYTES, lost_files, sha256_of
 from emdiffuse.project.running.earlier_runs import without_permissions
 from emdiffuse.readers.arrivals import (
@@ -61,6 +62,7 @@ from emdiffuse.writers.export_stamps import existing_exports, export_stamp
 from emdiffuse.writers.stamps import is_made_from_content
 
 if TYPE_CHECKING:
+    from emdiffuse.project.completion import Project
     from emdiffuse.readers.base import Source
 
 MAX_TRIED_VOXELS = 2**23
@@ -79,8 +81,9 @@ class RawInput:
       ones. They wait for a later run.
     """
 
-    def __init__(self, dataset: Dataset, name: str, store: Path) -> None:
+    def __init__(self, dataset: Dataset, name: str, store: Path, searched: Folders = ()) -> None:
         self.dataset = dataset
+        self._searched = searched
         self.name = name
         self.location = dataset.pairs.folder if dataset.pairs else dataset.source or ""
         self.store = store
@@ -97,9 +100,10 @@ class RawInput:
             self.missing = error
 
     @classmethod
-    def of(cls, config: Config, folder: Path, name: str) -> RawInput:
+    def of(cls, config: Project, folder: Path, name: str) -> RawInput:
         """Return the raw data of a dataset of the run in a `folder`."""
-        return cls(config.datasets[name], name, layout.acquired_store(folder / layout.RESULTS, name))
+        store = layout.acquired_store(folder / layout.RESULTS, name)
+        return cls(config.datasets[name], name, store, config.searched)
 
     @property
     def is_remote(self) -> bool:
@@ -176,7 +180,7 @@ class RawInput:
         if self.is_remote or not (self._sources and self.loss):
             return False
         known = [source.path for source in self._sources] + [*json_or_empty(self._receipt).get("entries", ())]
-        return not any(names_file(self.location, Path(path)) for path in known)
+        return not any(names_file(self.location, Path(path), self._searched) for path in known)
 
     def has_made(self, export: Path) -> bool:
         """Return whether an export was made from the raw files of the last conversion."""
