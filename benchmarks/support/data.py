@@ -18,11 +18,8 @@ if TYPE_CHECKING:  # the package is imported late, so that a process can measure
     from emdiffuse.core.slice_grid import SliceGrid
     from emdiffuse.restoration.plans.plan import Plan
 
-DEMO = Path(__file__).parents[2] / "resources" / "demo"
-"""Real data, which `python resources/real_demo.py` writes."""
 HELD_OUT_VOLUMES = ("medulla_far", "hemibrain", "gala", "celegans", "cortex_30nm")
 """The isotropic volumes that `pretraining/prepare.py` excludes from training."""
-INTENSITY = {"minimum": 0.0, "maximum": 255.0, "low": 20.0, "high": 230.0}
 SIGMAS = (0, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 1.0, 1.2, 1.4, 1.7, 2.0, 2.5)
 FACTOR = 6
 """Anisotropy factor in the benchmarks of speed."""
@@ -127,23 +124,6 @@ def acquired(
     path.parent.mkdir(parents=True, exist_ok=True)
     tifffile.imwrite(path.with_name(f"{name}.tif"), values, photometric="minisblack")
     acquire(str(path.with_name(f"{name}.tif")), voxel_size, path, name, images=images, **keys)
-    return path
-
-
-def write_volume(path: Path, values: Images, voxel_size: tuple[float, float, float]) -> Path:
-    """Write 8-bit values as a registered volume with the range `INTENSITY`, without examining them."""
-    from emdiffuse.stores.array import create_image_array
-    from emdiffuse.stores.facts import VolumeMetadata
-    from emdiffuse.stores.provenance import stage_provenance
-    from emdiffuse.stores.volume import write_image_metadata
-
-    name = path.name.partition(".")[0]
-    array = create_image_array(path / "0", values.shape, values.dtype)
-    for box in array.boxes():
-        array[box] = values[box]
-    made = stage_provenance("benchmark", name, {"shape": list(values.shape), "sum": int(values.sum())})
-    facts = {"stage": "register", "dataset": name, "made": made, "intensity": INTENSITY}
-    write_image_metadata(path, name, voxel_size, VolumeMetadata.model_validate(facts))
     return path
 
 

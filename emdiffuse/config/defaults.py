@@ -5,7 +5,7 @@ most steps. It starts from scratch if it has ``init_from: null`` or a network of
 The U-Nets, plug-ins and our own pretraining (`examples`) get nothing from here.
 
 No default depends on the device or on `minutes`, except for `steps`: the training would otherwise begin again
-with another profile or a longer time. ``python -m benchmarks training`` measures these settings.
+with another profile or a longer time. ``python -m benchmarks stated_gain`` measures these settings.
 """
 
 from math import ceil

@@ -2,8 +2,8 @@
 
 Networks on a CPU, and the workers that read and write shards, free and allocate the same large blocks again
 and again. By default glibc returns them to the kernel, and each page causes a page fault when it is allocated
-again, which makes a network up to 1.65x slower (``python -m benchmarks network_call``). Keeping freed memory
-does not raise its peak if all threads share one heap.
+again, which makes a network up to 1.65x slower. Keeping freed memory does not raise its peak if all threads
+share one heap.
 """
 
 import os

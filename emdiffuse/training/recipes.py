@@ -4,7 +4,7 @@ A *recipe* holds sections of a model's configuration, such as `patches` and `tra
 
 A CPU gets the defaults of a project (`config.defaults`). A GPU gets
 steps of at least 0.5 TFLOP, so that it does not wait for kernel launches. Every fine-tuned model provides the
-posterior mean, its variance, and samples. ``python -m benchmarks training`` measures the recipes for a CPU.
+posterior mean, its variance, and samples. ``python -m benchmarks stated_gain`` measures those for a CPU.
 """
 
 from collections.abc import Callable, Iterable

@@ -2,8 +2,8 @@
 
 import pytest
 import torch
+from plain_native import PlainNative
 
-from benchmarks.support.plain_native import PlainNative
 from benchmarks.support.plain_unet import random_weights
 from emdiffuse.core.batch import Batch
 from emdiffuse.models.networks.build import NativeNetwork, copy_into_deeper_network, load_network

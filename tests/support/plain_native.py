@@ -1,6 +1,6 @@
 """A plain native network: eager, NCHW, slice by slice, one operation after the other.
 
-It reads a state dict by its names and shares no code with the package: the reference for values and cost of
+It reads a state dict by its names and shares no code with the package: the reference for the values of
 the package's network. Levels and blocks are those of the default network.
 """
 
