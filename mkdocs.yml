@@ -33,6 +33,7 @@ nav:
       - Fill the gaps of a volume: tutorials/first-volume.md
       - Denoise or enlarge an image: tutorials/first-image.md
       - From Python: tutorials/python.md
+      - Serve the groups of a facility: tutorials/facility.md
       - Train the four models: tutorials/training.md
       - Train and restore on a cluster: tutorials/cluster.md
   - How to:

@@ -50,6 +50,20 @@ def test_template_for_volumes_runs_and_ends_with_its_results(tmp_path, specimen,
     assert {job.split()[1] for job in project.pending() - {"report"}} == {"kidney"}
 
 
+def test_template_for_a_facility_gives_each_group_its_folder(tmp_path, specimen, commands):
+    for number, image in enumerate(specimen[:24:6, :48, :48]):
+        save(tmp_path / f"raw/liver/{number}.tif", image)
+    save(tmp_path / "raw/islets/a.tif", specimen[30, :48, :48])
+    save(tmp_path / "raw/islets/b.tif", specimen[60, :48, :48])
+    shutil.copy(ROOT / "config/orders.tsv", tmp_path)
+    from_template("facility.yaml", tmp_path, commands).run(*ONE_WORKER)
+    exported = tmp_path / "results/exported"
+    assert (exported / "anatomy/liver.tif").exists()
+    assert (exported / "physiology/islets/restored-a.tif").exists()
+    page = (exported / "anatomy/liver.html").read_text(encoding="utf-8")
+    assert "genotype" in page and "invoice" not in page
+
+
 def test_template_for_pairs_trains_and_compares(tmp_path, specimen, commands):
     random = np.random.default_rng(0)
     for cell in (1, 2, 3):
