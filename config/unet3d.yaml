@@ -1,6 +1,6 @@
 # The 3-D U-Net beside the default network: both are trained from scratch for 400 steps on one isotropic volume, and
 # restore another from every 6th slice. The 3-D U-Net restores all slices of a gap together, so it serves only one factor.
-# benchmarks/training.md has the result; on a GPU, raise `channels`, `batch` and `steps`.
+# At this size, it gains 0.2 to 0.3 dB over smoothed interpolation; on a GPU, raise `channels`, `batch` and `steps`.
 #   python -m pretraining.prepare DATA --volumes
 #   snakemake --profile profiles/local --configfile config/unet3d.yaml
 datasets:

@@ -1,6 +1,6 @@
 # A native network for gaps with twice the channels of `vemdiffuse`, trained from scratch for four hours on a GPU.
-# Name your own volumes. More kinds of tissue matter more than the width: in the runs of benchmarks/training.md, on a CPU,
-# it gained about 0.05 dB, and this recipe was not run on a GPU. The report compares it with the pretrained model.
+# Name your own volumes: more kinds of tissue matter more than the width (see benchmarks/training.md).
+# The report compares it with the pretrained model. This recipe has not been run on a GPU.
 #   emdiffuse estimate config/wide.yaml
 #   snakemake --profile profiles/local --configfile config/wide.yaml
 datasets:
