@@ -75,6 +75,15 @@ def test_specimen_on_a_blank_ground_keeps_its_granules_and_loses_its_noise(left)
     assert result[:, 144:].std() < 0.1
 
 
+@pytest.mark.parametrize("width", [243, 253])
+def test_granules_are_kept_at_the_edge_of_a_slice_that_ends_within_a_cell(width):
+    (scan,), (granules,) = (each[..., ::-1][..., :width] for each in specimen())
+    restored = np.where(granules, 110, gaussian_filter(scan, 2))
+    result = returned(scan + 1000, restored + 1000)  # far from zero, which padding must not bring in
+    edge = np.s_[:, 240:]
+    assert np.sum((result * granules)[edge]) > 0.7 * np.sum(granules[edge] ** 2)
+
+
 def test_granules_are_kept_where_an_alignment_has_smoothed_the_noise_less():
     random, shape = np.random.default_rng(0), (96, 512)
     granules = np.zeros(shape)

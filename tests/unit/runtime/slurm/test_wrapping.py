@@ -96,6 +96,12 @@ def test_job_that_was_accepted_despite_a_timeout_is_not_submitted_again(submit, 
     assert attempts() == 1
 
 
+def test_job_that_only_the_second_answer_lists_is_not_submitted_again(submit):
+    install("squeue", "mkdir asked || cat queue")
+    assert submit(OF_SNAKEMAKE, TIMEOUT, "7|rule_a\n") == (0, "7")
+    assert attempts() == 1
+
+
 def test_earlier_attempt_of_a_job_is_not_taken_for_the_new_one(submit):
     submit(OF_SNAKEMAKE)
     assert submit(OF_SNAKEMAKE, TIMEOUT, "8|rule_a\n9|rule_a\n") == (0, "9")
