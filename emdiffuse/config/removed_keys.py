@@ -17,6 +17,7 @@ from emdiffuse.runtime.errors import ConfigError
 SCAN_AGAIN = "scan some fields twice, or also slowly, and give `emdiffuse init` these pairs beside your data"
 SINGLE_SCANS = f"a denoiser no longer learns from single noisy scans; {SCAN_AGAIN}"
 STOPPED_TRAINING = " (emdiffuse 0.8.0 can finish a stopped training of this kind)"
+EARLY_TRAINING = "emdiffuse 0.9.0 can finish a training that 0.7.0 or earlier left stopped"
 
 IGNORED_KEYS = {
     "decide": "every specimen is restored, with the steps that its data need",
@@ -53,7 +54,7 @@ def warn_of_removed_keys(values: dict[str, Any], config: Entries, where: str) ->
         if key in written:
             logger.warning("%s: `%s` now only keeps finished work; for new work, %s", where, key, remedy)
     for name in filter(config.learns_from_single_scans, config.models):
-        message = "%s: the pretrained model replaces '%s' unless its training has begun, as %s"
+        message = "%s: '%s' now only keeps finished work, as %s, or name the pretrained model instead"
         logger.warning(message, where, name, SINGLE_SCANS)
 
 

@@ -45,7 +45,6 @@ from emdiffuse.config.removed_keys import (
 )
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.patches.blocks import Blocks, write_blocks
-from emdiffuse.patches.earlier_stores import patches_as_blocks
 from emdiffuse.patches.gaps import BLOCK_SCALE_RANGE, GapSource
 from emdiffuse.patches.held_out import write_regions
 from emdiffuse.patches.images import PairSource
@@ -335,9 +334,7 @@ class PatchStore:
     @cached_property
     def blocks(self) -> Blocks:
         """The blocks from which training crops."""
-        if self.facts.blocks:
-            return Blocks.open(self.path)
-        return patches_as_blocks(self.condition, self.target, self.origins, self.positions)
+        return Blocks.open(self.path)
 
     @cached_property
     def sections(self) -> SectionBlocks | None:

@@ -47,7 +47,6 @@ from emdiffuse.decision.request import Request
 from emdiffuse.models.description import read_description
 from emdiffuse.models.retired import ran_alone
 from emdiffuse.project.single_images import as_image, is_single_image, is_stack_without_gaps
-from emdiffuse.project.untrainable import without_untrainable_models
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import InputSurvey
 
@@ -93,9 +92,7 @@ def complete_config(
     """Return the configuration of a run's `folder` with all its entries; errors begin with `where`."""
     if isinstance(config, Project):
         return config
-    config = split_unlike_images(
-        without_untrainable_models(config, folder), folder / layout.RESULTS, searched
-    )
+    config = split_unlike_images(config, folder / layout.RESULTS, searched)
     project = _complete_entries(config, where, folder)
     images = _unmarked_images(config, project, folder)
     if images:

@@ -3,15 +3,14 @@
 Patches for the published network (the architecture "unet") have defaults that depend on the recipe and on the
 model that training starts from, such as the authors' intensity range; see `patches.published`. The settings
 are needed before that starting model exists, and after the patches have been deleted. So they are derived
-from the configuration, and from the provenance of any training run that has begun.
+from the configuration.
 """
 
 from pathlib import Path
 
-from emdiffuse.config import Config, Model, layout
+from emdiffuse.config import Config, Model
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.patches.published import has_published_range, with_published_patches
-from emdiffuse.training.earlier_states import began_without_published_patches
 
 
 def model_with_patch_settings(config: Config, name: str, run: Path) -> Model:
@@ -20,9 +19,7 @@ def model_with_patch_settings(config: Config, name: str, run: Path) -> Model:
     if stated.network.architecture != "unet":
         return stated
     start = config.models[name].training.init_from
-    current = with_published_patches(stated, _has_published_range(config, start, run))
-    experiment = layout.model(run, name).parent
-    return stated if began_without_published_patches(stated, current, name, experiment) else current
+    return with_published_patches(stated, _has_published_range(config, start, run))
 
 
 def _has_published_range(config: Config, start: str | None, run: Path) -> bool:

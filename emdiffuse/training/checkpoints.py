@@ -48,12 +48,6 @@ def read(path: Path, identity: str) -> dict[str, Any] | None:
     return saved
 
 
-def relabel(path: Path, old_identity: str, new_identity: str) -> None:
-    """Give a checkpoint another identity."""
-    if saved := read(path, old_identity):
-        write(path, saved | {"identity": new_identity})
-
-
 def peek(path: Path) -> dict[str, Any]:
     """Return a checkpoint without reading its tensors; it is empty if there is no readable one."""
     if not path.exists():

@@ -31,7 +31,6 @@ from emdiffuse.stores.provenance import (
     read_provenance,
     stage_provenance,
 )
-from emdiffuse.training import checkpoints
 
 SETTINGS_FILE = "settings.json"
 """The file next to the saved state that records its provenance."""
@@ -170,14 +169,7 @@ def _provenance_in_folder(
     for recorded in recorded_provenances(experiment):
         if training_identity(recorded) == identity:
             return training_provenance(model, name, patches, recorded.settings, start)
-
-    # The first versions of emdiffuse recorded no settings, only a saved state. Its hash includes the actual
-    # values of `UNHASHED_KEYS`.
-    earlier = training_provenance(model, name, patches, model.model_dump(mode="json"), start)
-    run = experiment / "run"
-    if earlier == current or (run / SETTINGS_FILE).exists():
-        return current
-    return earlier if checkpoints.saved_identity_in(run) == earlier.hash else current
+    return current
 
 
 def _raises_a_limit(requested: Provenance, finished: Provenance) -> bool:

@@ -11,6 +11,7 @@ Conventions
 from pathlib import Path
 
 from emdiffuse.config import Model
+from emdiffuse.config.removed_keys import EARLY_TRAINING
 from emdiffuse.config.shipped import model_folder, name_or_successor
 from emdiffuse.models.backups import link_files
 from emdiffuse.models.description import ModelDescription
@@ -20,7 +21,6 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import Provenance, digest
 from emdiffuse.training import checkpoints
 from emdiffuse.training.curve import STATS_FILE
-from emdiffuse.training.earlier_states import has_former_identity, upgrade_uncertainty_state
 from emdiffuse.training.provenance import (
     SETTINGS_FILE,
     UNFINISHED_MARKER,
@@ -37,18 +37,20 @@ CURVES_FOLDER = "tensorboard"
 
 def prepare_run_folder(run: Path, provenance: Provenance) -> None:
     """Leave the state of this training in a folder, or none, and mark the training as unfinished."""
-    upgrade_uncertainty_state(run)
-    if (saved := checkpoints.saved_identity_in(run)) and not _adopt_state(run, provenance):
+    identity = training_identity(provenance)
+    if (saved := checkpoints.saved_identity_in(run)) and saved != identity:
         kept = run / EARLIER_FOLDER / digest(saved)[:12]
         _move_state(run, kept)
         logger.warning(
-            "%s was made with other settings or data; it is kept in %s, and resumes if you return to them",
+            "%s was made with other settings or data; it is kept in %s, and resumes if you return to them "
+            "(%s)",
             run / "state.pt",
             kept,
+            EARLY_TRAINING,
         )
     if not checkpoints.saved_identity_in(run):
         for kept in sorted(run.glob(f"{EARLIER_FOLDER}/*")):
-            if _adopt_state(kept, provenance):
+            if checkpoints.saved_identity_in(kept) == identity:
                 _move_state(kept, run)
                 remove(kept)
                 break
@@ -109,15 +111,3 @@ def _move_state(source: Path, target: Path) -> None:
     link_files(source, target, STATE_FILES)
     for name in reversed(STATE_FILES):
         (source / name).unlink(missing_ok=True)
-
-
-def _adopt_state(folder: Path, provenance: Provenance) -> bool:
-    """Return whether the state in a folder belongs to a training, and if so, give it that identity."""
-    identity = training_identity(provenance)
-    saved = checkpoints.saved_identity_in(folder)
-    if saved == identity:
-        return True
-    if saved is None or not has_former_identity(folder, provenance):
-        return False
-    checkpoints.relabel(folder / "state.pt", saved, identity)
-    return True

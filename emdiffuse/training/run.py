@@ -22,6 +22,7 @@ from torch import Tensor
 
 from emdiffuse.config import Model, Training
 from emdiffuse.config.removed_keys import (
+    EARLY_TRAINING,
     SINGLE_SCANS,
     STOPPED_TRAINING,
     refuse_removed_keys,
@@ -45,7 +46,6 @@ from emdiffuse.stores.provenance import Provenance
 from emdiffuse.training import checkpoints
 from emdiffuse.training.convergence import DurationEstimator
 from emdiffuse.training.curve import STATS_FILE
-from emdiffuse.training.earlier_states import saved_weight_names
 from emdiffuse.training.feed import batches, crops_of_step
 from emdiffuse.training.parallel import ProcessRank, process_group
 from emdiffuse.training.provenance import provenance_to_train, training_identity
@@ -78,6 +78,8 @@ def open_run(
     patches = PatchStore(store)
     if patches.facts.noisy == "hidden pixels":
         raise DataError(f"{name}: {SINGLE_SCANS}{STOPPED_TRAINING}")
+    if not patches.facts.blocks:
+        raise DataError(f"{store}: an early release cut these patches, so delete them; {EARLY_TRAINING}")
     require_matching_patches(patches, model)
     patches_provenance = require_provenance(patches.facts, store)
     provenance = provenance_to_train(model, name, patches_provenance, experiment)
@@ -97,7 +99,7 @@ def open_run(
         if ranks.first:
             prepare_run_folder(folder, provenance)
         ranks.wait()
-        state = new_state(model, patches, ranks.device, saved_weight_names(folder), retired_start)
+        state = new_state(model, patches, ranks.device, retired_start)
         run = TrainingRun(state, model, patches, folder, provenance, ranks, stop)
         run.resume()
         with _open_tensorboard(folder, state) if ranks.first else nullcontext() as run.board:
@@ -135,7 +137,7 @@ class TrainingRun:
         """Load the latest saved state of the same settings and data, if there is one."""
         state = self.state
         ranks = self.ranks
-        load_saved_state(self.folder, self.identity, state, self._training.rounds)
+        load_saved_state(self.folder, self.identity, state)
         if len({step for (step,) in ranks.gather(state.step)}) > 1:
             raise StoreError(
                 f"{self.folder}: the processes found different states; all nodes must share this folder"

@@ -15,7 +15,6 @@ Conventions
 """
 
 import math
-from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
@@ -56,7 +55,6 @@ from emdiffuse.patches.gaps import MAX_GAP_NARROWING
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training import checkpoints
-from emdiffuse.training.earlier_states import spec_of_saved_run, upgrade_training_state
 from emdiffuse.training.feed import read_batch
 from emdiffuse.training.optimizers import new_optimizer
 from emdiffuse.training.sections import SectionLoss
@@ -125,10 +123,9 @@ def new_state(
     model: Model,
     patches: PatchStore,
     device: torch.device,
-    saved_weights: Collection[str] = (),
     retired_start: ModelDescription | None = None,
 ) -> TrainingState:
-    """Build the network, its moving average and the optimizer; see also `spec_of_saved_run`.
+    """Build the network, its moving average and the optimizer.
 
     A saved run that began from a `retired_start` keeps that network, and is compared with the current one.
     """
@@ -171,7 +168,6 @@ def new_state(
             raise ConfigError("network.reverse_process: it cannot be learned without clean images; remove it")
     # Build the network and everything that updates it.
     spec = network_spec(model, scale, initial)
-    spec = spec_of_saved_run(spec, saved_weights, lambda: _published_spec(model))
     network, average = (build_network(spec, model.network.checkpointing) for _ in range(2))
     if start and not retired_start:
         _load_initial_weights(network, spec, start)
@@ -412,13 +408,13 @@ def save_state(run: Path, identity: str, state: TrainingState) -> None:
     )
 
 
-def load_saved_state(run: Path, identity: str, state: TrainingState, round_steps: Sequence[int] = ()) -> None:
-    """Resume from the saved state with an identity, if there is one; `round_steps` are as configured."""
+def load_saved_state(run: Path, identity: str, state: TrainingState) -> None:
+    """Resume from the saved state with an identity, if there is one."""
     path = run / "state.pt"
     saved = checkpoints.read(path, identity)
     if saved is None:
         return
-    saved = upgrade_training_state(migrate("training", saved, path), round_steps)
+    saved = migrate("training", saved, path)
     remedy = "restore the file from a backup, or delete it to train from the beginning"
     if missing := [name for name in (*STATE_DICT_FIELDS, *PROGRESS_FIELDS) if name not in saved]:
         raise StoreError(f"{path}: this saved training lacks {', '.join(missing)}; {remedy}", path)

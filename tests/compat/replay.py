@@ -60,7 +60,9 @@ from emdiffuse.cli import app
 from emdiffuse.config import Sampler, read_config
 from emdiffuse.enhance.watch import MARKER_FILE
 from emdiffuse.readers import open_source
+from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.provenance import read_provenance
+from emdiffuse.training import checkpoints
 
 assert "unheard_of" in Sampler.model_fields
 
@@ -73,6 +75,11 @@ AGES = 100_000
 def run(*arguments: str) -> None:
     """Run a command of emdiffuse in this process."""
     app(list(arguments), standalone_mode=False)
+
+
+def is_early(folder: Path) -> bool:
+    """Return whether a release before 0.6.0 has saved the state of a training."""
+    return "unused_steps" not in checkpoints.peek(folder / "state.pt")
 
 
 def pixels(path: Path | str) -> np.ndarray:
@@ -169,24 +176,27 @@ class Kit:
 
     def that_a_training_is_resumed(self) -> None:
         line = next(line for line in self.record["commands"] if line[:3:2] == ["train", "gap2"])
-        run(*line[:3], "interrupted", *line[4:])
-        self.resumed("interrupted/best")
+        self.resume([*line[:3], "interrupted", *line[4:]], Path("interrupted/run"), Path("interrupted/best"))
 
     def that_an_adaptation_is_resumed(self) -> None:
-        """Up to 0.3.0, no recipe was recorded, so the training begins anew, and keeps the earlier state."""
-        record = Path(".adapted.adapting/adapting.json")
-        has_recipe = record.exists() and "recipe" in json.loads(record.read_bytes())
-        state = Path(".adapted.adapting/model/run/state.pt").read_bytes()
-        run(*self.record["adapt"], *([] if has_recipe else ["--minutes", "0.01"]))
-        if has_recipe:
-            self.resumed("adapted")
-        else:
-            assert state in map(Path.read_bytes, Path("adapted/run").rglob("state.pt")), "its state is lost"
+        folder = Path(".adapted.adapting/model/run")
+        limit = ["--minutes", "0.01"] if is_early(folder) else []
+        self.resume([*self.record["adapt"], *limit], folder, Path("adapted"))
 
-    def resumed(self, model: str) -> None:
-        """Require that the saved steps count."""
-        seconds = json.loads(Path(model, "metrics.json").read_text(encoding="utf-8"))["seconds"]
-        assert seconds >= AGES, f"{model}: the training began anew"  # the last step may round to no time
+    def resume(self, command: list[str], folder: Path, model: Path) -> None:
+        """Require that the steps saved in a folder count. An early state need only be kept."""
+        if not is_early(folder):
+            run(*command)
+            seconds = json.loads((model / "metrics.json").read_text(encoding="utf-8"))["seconds"]
+            assert seconds >= AGES, f"{model}: the training began anew"  # the last step may round to no time
+            return
+        state = (folder / "state.pt").read_bytes()
+        try:
+            run(*command)
+        except DataError as refusal:
+            assert "0.9.0 can finish" in str(refusal)
+        kept = (*folder.rglob("state.pt"), *model.rglob("state.pt"))
+        assert state in map(Path.read_bytes, kept), f"{folder}: its state is lost"
 
     def that_a_model_restores_as_before(self) -> None:
         line = next(line for line in self.record["commands"] if line[0] == "enhance")

@@ -8,7 +8,6 @@ from emdiffuse.evaluation.earlier_forms import upgrade_check
 from emdiffuse.project.running.earlier_runs import back_up_plans, require_continuable
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.provenance import stage_provenance
-from emdiffuse.training.earlier_states import upgrade_training_state
 from emdiffuse.writers import unrecorded
 
 
@@ -27,11 +26,6 @@ def test_old_checks_get_the_current_keys():
     psnr = {"measure": "PSNR", "rival": "linear interpolation", "mean": 2, "low": 1, "high": 3}
     added = {"comparisons": [psnr], "conclusion": None, "sentence": None, "outcome_in_picture": "better"}
     assert upgrade_check(old) == old | added
-
-
-def test_old_training_state_counts_the_steps_that_ended_rounds_left_unused():
-    assert upgrade_training_state({}, [9]) == {"round_starts": [(0, 0)], "revision": 0, "unused_steps": 0}
-    assert upgrade_training_state({"round_starts": [(0, 0), (7, 1)]}, [9, 5])["unused_steps"] == 2
 
 
 def test_plan_is_backed_up_once(tmp_path):

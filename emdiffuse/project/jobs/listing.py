@@ -14,7 +14,6 @@ from emdiffuse.project.completion import Project
 from emdiffuse.project.estimation.workload import conversion_kind
 from emdiffuse.project.export_names import pretrained_labels
 from emdiffuse.project.jobs import findings, keys
-from emdiffuse.project.jobs.begun_trainings import with_begun_trainings
 from emdiffuse.project.jobs.job import Command, Job, Settings
 from emdiffuse.project.jobs.job_list import JobList
 from emdiffuse.project.jobs.obstacles import StoreDependencies
@@ -25,15 +24,12 @@ from emdiffuse.training.provenance import UNFINISHED_MARKER, code_of
 from emdiffuse.writers.export_record import planned_path, spoilt_export
 
 
-def list_jobs(
-    project: Project, run: Path, raw: RawData | None = None, is_retrained: Callable[[str], bool] | None = None
-) -> JobList:
+def list_jobs(project: Project, run: Path, raw: RawData | None = None) -> JobList:
     """Return the jobs of a project whose `experiments` lie in the folder `run`.
 
-    No raw file is opened until a job is judged. `is_retrained` says whether the user forces a training.
+    No raw file is opened until a job is judged.
     """
     raw = raw or RawData(project, run / layout.RESULTS)
-    project = with_begun_trainings(project, run, is_retrained)
     jobs = JobList(project, run, raw)
     stages = _Stages(jobs)
     listed = [job for name in project.datasets for job in stages.dataset(name)]

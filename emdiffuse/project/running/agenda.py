@@ -73,13 +73,7 @@ class Agenda:
         """All jobs of the project. They are imported late, as only the main process needs them."""
         from emdiffuse.project.jobs.listing import list_jobs
 
-        run = self.run
-
-        def is_retrained(name: str) -> bool:
-            files = layout.model(run.experiments.parent, name).glob("model.*")
-            return self.invocation.forces(map(run.name_of, ("patches", "train")), files)
-
-        return list_jobs(run.config, run.experiments.parent, run.raw, is_retrained)
+        return list_jobs(self.run.config, self.run.experiments.parent, self.run.raw)
 
     @cached_property
     def _given(self) -> set[str]:

@@ -20,10 +20,9 @@ from numpy.lib.stride_tricks import sliding_window_view
 
 from emdiffuse.patches import blocks
 from emdiffuse.patches.blocks import Blocks, write_blocks
-from emdiffuse.patches.earlier_stores import patches_as_blocks
 from emdiffuse.patches.gaps import GapSource
 from emdiffuse.patches.images import PairSource
-from emdiffuse.patches.origins import EXCLUDED, VALIDATION
+from emdiffuse.patches.origins import EXCLUDED
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.metadata import is_finished
 
@@ -78,19 +77,6 @@ def test_blocks_are_dealt_out_and_reused_if_there_are_too_few(part, parts, datas
     cells = np.array([[number, 0, 0, 0, 1, 1, 1] for number in (0, 1, 1, 2, 3)])
     numbers, rows = Blocks(origins, [], cells, None).partition(part, parts, dataset)
     assert (numbers, rows.tolist()) == expected
-
-
-def test_training_patches_of_an_earlier_version_are_blocks():
-    condition, target = noise(3, 4, 5, 6), noise(3, 3, 5, 6, seed=1)
-    target[:, 2] = np.nan
-    origins = [origin_at(z=1), origin_at(split=VALIDATION), origin_at(z=2)]
-    positions = noise(3, 3)
-    earlier = patches_as_blocks(condition, target, np.array(origins), positions)
-    assert earlier.origins == origins[::2] and earlier.layouts == [(0, 7, 5, 6, 7, 1), (2, 7, 5, 6, 7, 1)]
-    assert earlier.cells.tolist() == [[0, 0, 0, 0, 1, 1, 1], [1, 0, 0, 0, 1, 1, 1]]
-    assert_close(earlier.positions, positions[::2])
-    expected = np.concatenate([condition[0], target[0, :2], np.zeros((1, 5, 6))])
-    assert_close(earlier.read(earlier.layouts[0]), expected.ravel())
 
 
 def places_of(written):

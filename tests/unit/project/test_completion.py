@@ -269,20 +269,6 @@ def test_rows_of_a_sheet_get_the_same_model_even_if_one_has_a_truth(tmp_path):
     assert [config.requests[f"{row}/own"].fallbacks for row in "bc"] == [(("own", "vemdiffuse"),)] * 2
 
 
-@pytest.mark.parametrize("has_begun", [False, True])
-def test_denoiser_of_single_scans_gives_way_unless_its_training_has_begun(tmp_path, has_begun):
-    if has_begun:
-        (tmp_path / "experiments/mine/run").mkdir(parents=True)
-    values = {
-        "datasets": {"a": {"source": "a.tif", "images": True}},
-        "models": {"mine": {"task": "emdiffuse-n", "datasets": ["a"]}},
-        "restorations": [{"dataset": "a", "model": "mine"}, {"dataset": "a", "model": "emdiffuse-n"}],
-    }
-    config = complete_config(validate(values, require_raw=False), folder=tmp_path)
-    assert ("mine" in config.models) == has_begun
-    assert [item.file_name for item in config.restorations] == ["a-mine"] * has_begun + ["a-emdiffuse-n"]
-
-
 @pytest.mark.parametrize("keys", [{}, {"voxel_size": [5, 5, 5]}])
 def test_isotropic_volume_is_checked_wherever_its_voxel_size_is_stated(keys):
     dataset = {"source": "cell.tif", "instrument": "fib-sem"} | keys

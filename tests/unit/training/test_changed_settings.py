@@ -10,9 +10,6 @@ from learning import model_settings, save_tiny_model, tiny_model
 from emdiffuse.config import Model
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.interruption import Interrupted, StopRequest
-from emdiffuse.stores.provenance import stage_provenance
-from emdiffuse.training import checkpoints
-from emdiffuse.training.earlier_states import has_begun
 from emdiffuse.training.launch import TrainingJob
 from emdiffuse.training.provenance import record_settings, training_provenance
 from emdiffuse.training.train import train
@@ -52,10 +49,6 @@ def test_work_of_an_earlier_version_keeps_its_identity(tiny_gaps, tmp_path, fold
     assert identity(began) == identity(settings()) == identity(settings(accumulate=4)) == earlier.hash
     assert identity(settings(seed=1)) not in (earlier.hash, fresh)
 
-    shutil.rmtree(tmp_path / folder)  # the first versions left only their state
-    checkpoints.write(tmp_path / "run/state.pt", {"identity": earlier.hash})
-    assert identity(began) == earlier.hash
-
 
 def test_identity_covers_the_content_of_the_start_and_the_rounds_but_not_the_saving(tiny_pairs, tmp_path):
     def identity(**training):
@@ -75,15 +68,3 @@ def test_identity_covers_the_content_of_the_start_and_the_rounds_but_not_the_sav
     )
     assert rounds.settings["extra_steps"] == [3, 2]
     assert len({identity(init_from=str(start)), *others}) == 5
-
-
-def test_run_has_begun_if_its_folder_records_the_same_settings(tiny_pairs, tmp_path):
-    model = tiny_model()
-    save_tiny_model(tmp_path / "best", made=stage_provenance("import", "m", {}))
-    assert not has_begun(model, "m", tmp_path)
-    record_settings(tmp_path / "run", training_provenance(model, "m", PatchStore(tiny_pairs).facts.made))
-    assert has_begun(model, "m", tmp_path) and has_begun(
-        tiny_model(training={"extra_steps": 1}), "m", tmp_path
-    )
-    for keys in ({"training": {"seed": 1}}, {"patches": {"size": 32}}, {"training": {"init_from": "unmade"}}):
-        assert not has_begun(tiny_model(**keys), "m", tmp_path)

@@ -8,11 +8,10 @@ import torch
 from emdiffuse.training import checkpoints
 
 
-def test_checkpoint_of_other_settings_is_neither_used_nor_relabelled(tmp_path, log):
+def test_checkpoint_of_other_settings_is_not_used(tmp_path, log):
     checkpoints.write(path := tmp_path / "state.pt", {"identity": "a", "step": 3})
     assert checkpoints.read(path, "b") is None
     assert f"{path} was made with other settings" in log.text
-    checkpoints.relabel(path, "b", "c")
     assert checkpoints.saved_steps(tmp_path) == {path: ("a", 3)}
 
 

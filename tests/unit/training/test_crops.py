@@ -1,7 +1,5 @@
 """Training crops fresh patches from the blocks of a store."""
 
-import json
-import shutil
 from itertools import product
 from types import SimpleNamespace
 
@@ -133,28 +131,6 @@ def test_pools_of_a_large_store_take_turns_and_need_no_history(specimen, tmp_pat
     slots = np.arange(4)
     *_, continued = (draw_batch(patches, model, step, slots)[0].condition for step in range(3))
     assert torch.equal(continued, draw_batch(PatchStore(tmp_path / "p"), model, 2, slots)[0].condition)
-
-
-@pytest.mark.parametrize("kind", ["gaps", "pairs"])
-def test_store_without_blocks_gives_its_training_patches(kind, request, tmp_path):
-    model = tiny_model("vemdiffuse-i" if kind == "gaps" else "emdiffuse-n")
-    shutil.copytree(request.getfixturevalue(f"tiny_{kind}"), tmp_path / "p")
-    file = tmp_path / "p/zarr.json"
-    metadata = json.loads(file.read_text())
-    del metadata["attributes"]["emdiffuse"]["blocks"]
-    file.write_text(json.dumps(metadata))
-    patches = PatchStore(tmp_path / "p")
-    feed = CropSampler(patches, model, step=0)
-    chosen = feed.choose(np.random.default_rng(0), 60)
-    rows = patches.training[[crop.number for crop in chosen]]
-    batch, target = feed.cut(chosen)
-    assert set(rows) == set(patches.training)
-    for found, expected in zip(
-        (batch.condition, target, *batch[1:]),
-        (*patches.read(rows), patches.positions[rows], patches.factor[rows], patches.thickness[rows]),
-        strict=True,
-    ):
-        np.testing.assert_array_equal(found, expected)
 
 
 def test_steps_and_seeds_have_other_crops(tiny_gaps):

@@ -5,14 +5,10 @@ from learning import tiny_model
 
 from emdiffuse.patches.provenance import patches_provenance
 from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.stores.provenance import stage_provenance
-from emdiffuse.training import checkpoints
-from emdiffuse.training.earlier_states import has_begun
 from emdiffuse.training.provenance import (
     expected_provenance,
     has_unfinished_state,
     record_settings,
-    training_identity,
     training_provenance,
 )
 
@@ -69,25 +65,6 @@ def test_finished_model_is_outdated_once_its_training_has_continued(tmp_path, be
     assert has_unfinished_state(tmp_path, provenance()) == is_continued
     expected = expected_provenance(settings(steps=3), "m", PATCHES, tmp_path)
     assert expected == provenance(steps=3 if is_continued else 4)
-
-
-def test_state_of_the_first_versions_decides_only_if_no_settings_are_recorded(tmp_path):
-    model = settings(accumulate=2)
-    earlier = training_provenance(model, "m", PATCHES, model.model_dump(mode="json"))
-    checkpoints.write(tmp_path / "run/state.pt", {"identity": earlier.hash})
-    assert expected_provenance(model, "m", PATCHES, tmp_path) == earlier != provenance()
-    assert training_identity(earlier) == training_identity(provenance(steps=9, extra_steps=[]))
-    record_settings(tmp_path / "run", provenance(seed=1))
-    assert expected_provenance(model, "m", PATCHES, tmp_path) == provenance()
-
-
-def test_run_has_begun_even_beside_an_imported_model_and_one_of_other_patches(tmp_path):
-    other_patches = patches_provenance(tiny_model(patches={"size": 32}), ())
-    write_finished(tmp_path / "best", stage_provenance("import", "m", {}))
-    write_finished(tmp_path / ".best.kept", training_provenance(settings(), "m", other_patches))
-    assert not has_begun(settings(), "m", tmp_path)
-    write_finished(tmp_path / "run/previous", provenance())
-    assert has_begun(settings(), "m", tmp_path)
 
 
 def test_shares_of_examples_are_recorded_in_the_order_of_the_datasets():

@@ -3,11 +3,9 @@
 import numpy as np
 import pytest
 from helpers import snapshot
-from learning import save_tiny_model
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 from torch.utils.tensorboard import SummaryWriter
 
-from emdiffuse.models.description import model_provenance, weights_hash
 from emdiffuse.stores.provenance import digest, read_provenance, stage_provenance
 from emdiffuse.training import checkpoints
 from emdiffuse.training.provenance import record_settings, training_identity
@@ -54,6 +52,13 @@ def test_state_of_other_settings_is_kept_aside(run, log):
     assert str(kept_folder(run, made())) in log.text
 
 
+def test_state_of_an_early_release_is_kept_for_the_release_that_can_finish_it(run, log):
+    files = write_state(run, made(), identity=made().hash)
+    prepare_run_folder(run, made())
+    (kept,) = run.glob("earlier/*")
+    assert snapshot(kept) == files and "0.9.0 can finish" in log.text
+
+
 def test_kept_state_returns_with_its_settings_and_the_others_stay_kept(run):
     current = write_state(run, made(seed=2))
     other = write_state(run / "earlier/a", made(seed=1))
@@ -71,43 +76,6 @@ def test_kept_state_does_not_replace_the_current_one_of_the_same_settings(run):
     write_state(run / "earlier/a", made(), step=1)
     prepare_run_folder(run, made())
     assert checkpoints.peek(run / "state.pt")["step"] == 5
-
-
-@pytest.mark.parametrize(
-    ("saved", "rounds", "first_round", "is_adopted"),
-    [
-        (made(steps=9), 1, None, True),
-        (made(steps=4), 1, None, True),
-        (made(steps=7), 1, None, False),
-        (made(steps=7), 2, made(steps=4), True),
-        (made(steps=7), 1, made(steps=4), False),
-        (made(steps=7), 2, made(seed=1), False),
-    ],
-    ids=["requested", "recorded", "unknown", "later round", "stale first round", "other first round"],
-)
-def test_state_of_an_earlier_version_is_adopted_if_its_hash_is_on_record(
-    run, saved, rounds, first_round, is_adopted
-):
-    write_state(run, made(steps=4), saved.hash, round_starts=[(0, 0.0)] * rounds)
-    if first_round:
-        checkpoints.write(run / "round-0/state.pt", {"identity": first_round.hash})
-    prepare_run_folder(run, made(steps=9))
-    assert checkpoints.saved_identity_in(run) == (training_identity(made()) if is_adopted else None)
-
-
-def test_kept_state_of_an_earlier_version_is_recognised_by_its_own_settings(run):
-    write_state(run / "earlier/a", made(seed=1), made(seed=1).hash, step=1)
-    write_state(run / "earlier/b", made(steps=4), made(steps=4).hash, step=3)
-    prepare_run_folder(run, made(steps=9))
-    assert checkpoints.peek(run / "state.pt") == {"identity": training_identity(made()), "step": 3}
-
-
-def test_round_of_the_uncertainty_of_an_earlier_version_is_tied_to_the_weights_of_its_mean(run):
-    mean = save_tiny_model(run / "mean")
-    for saved, expected in ((model_provenance(mean).hash, weights_hash(mean)), ("other", "other")):
-        checkpoints.write(run / "uncertainty/state.pt", {"identity": saved, "step": 2})
-        prepare_run_folder(run, made())
-        assert checkpoints.peek(run / "uncertainty/state.pt") == {"identity": expected, "step": 2}
 
 
 def test_states_are_copied_without_any_image(run, tmp_path):

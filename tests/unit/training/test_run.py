@@ -26,7 +26,6 @@ from emdiffuse.training import train as training
 from emdiffuse.training.curve import latest_validation
 from emdiffuse.training.feed import crops_of_step
 from emdiffuse.training.parallel import ProcessRank
-from emdiffuse.training.provenance import record_settings, training_provenance
 from emdiffuse.training.run import TrainingRun, require_matching_patches
 from emdiffuse.training.state import save_state
 
@@ -195,24 +194,6 @@ def test_finished_training_continues_when_its_limit_is_raised(train, ended, rais
     continued = train(validate_every=1, **raised)
     assert len(continued.rates) == further_steps
     assert continued.saved["step"] == finished.saved["step"] + further_steps
-
-
-@pytest.mark.parametrize("extra_steps", [(), pytest.param((3,), marks=pytest.mark.exhaustive)])
-def test_training_that_an_earlier_version_began_can_be_shortened(train, tiny_pairs, extra_steps):
-    """Those versions saved the hash of each round, and kept the final state of the first."""
-
-    def provenance(**limits):
-        model = tiny_model(training={"learning_rate": 0.01, **limits})
-        return training_provenance(model, "m", PatchStore(tiny_pairs).facts.made)
-
-    stopped = train(extra_steps=extra_steps, stop_after=2 + len(extra_steps) * 3)
-    del stopped.saved["unused_steps"]
-    record_settings(stopped.folder, provenance())
-    checkpoints.write(stopped.folder / "round-0/state.pt", {"identity": provenance().hash})
-    identity = provenance(extra_steps=extra_steps).hash
-    checkpoints.write(stopped.folder / "state.pt", stopped.saved | {"identity": identity})
-    shortened = train(minutes=0.01)
-    assert not shortened.rates and shortened.saved["step"] == stopped.saved["step"]
 
 
 @pytest.mark.exhaustive

@@ -15,7 +15,6 @@ from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.gaps import MAX_GAP_NARROWING
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
 from emdiffuse.training import checkpoints
-from emdiffuse.training.earlier_states import saved_weight_names
 from emdiffuse.training.state import load_saved_state, network_spec, new_state, save_state
 
 CPU = torch.device("cpu")
@@ -209,24 +208,6 @@ def test_start_of_another_zoom_hands_on_only_its_mean(tiny_pairs, tmp_path):
     for zoom in (None, 3):
         spec = new_state(model, open_patches(tiny_pairs, zoom=zoom, residual_scale=0.3), CPU).spec
         assert (spec.mean, spec.uncertainty) == (MEAN, zoom is None)
-
-
-@pytest.mark.parametrize(("saved", "rank"), [("adapters.0.filters", ADAPTER_RANK), ("mean.exit.weight", 0)])
-def test_run_that_began_without_adapters_gets_none(patches, saved, rank):
-    model = tiny_model(network={"reverse_process": True}, training={"uncertainty_share": 0.1})
-    assert new_state(model, patches, CPU, [saved]).spec.adapter_rank == rank
-
-
-@pytest.mark.parametrize(("saved", "channels"), [((), 7), (["cond_embed.0.weight"], 4)])
-def test_run_that_began_without_a_residual_gets_none(patches, saved, channels):
-    model = tiny_model("vemdiffuse-i", network={"architecture": "unet3d", "channels": 16})
-    assert new_state(model, patches, CPU, saved).spec.in_channels == channels
-
-
-def test_saved_run_gives_the_names_of_its_weights(tmp_path):
-    assert not saved_weight_names(tmp_path)
-    checkpoints.write(tmp_path / "state.pt", {"identity": "a", "network": {"weight": 1}})
-    assert saved_weight_names(tmp_path) == {"weight"}
 
 
 def test_saved_state_is_loaded_with_any_precision_and_refused_if_incomplete(patches, tmp_path):

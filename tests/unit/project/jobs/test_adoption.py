@@ -12,7 +12,6 @@ from emdiffuse.decision.record import read_decision
 from emdiffuse.models.description import model_provenance
 from emdiffuse.models.importing import import_model
 from emdiffuse.project.completion import complete_config
-from emdiffuse.project.jobs.begun_trainings import with_begun_trainings
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.stores.provenance import stage_provenance
@@ -21,6 +20,10 @@ from emdiffuse.training.provenance import expected_provenance, record_settings, 
 EXPERIMENT = Path("experiments/mine")
 DECISION = layout.decision(layout.RESULTS, "a", "m")
 PATCHES = stage_provenance("patches", "scans", {})
+TRAINING = {
+    "datasets": {"scans": {"pairs": "scans"}},
+    "models": {"mine": {"task": "emdiffuse-n", "datasets": ["scans"]}},
+}
 
 
 @pytest.fixture(autouse=True)
@@ -28,51 +31,13 @@ def _empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def completed(values, forced=()):
-    config = validate(values, require_raw=False)
-    return with_begun_trainings(complete_config(config), Path(), lambda name: "train" in forced)
-
-
-def training(**keys):
-    model = {"task": "emdiffuse-n", "datasets": ["scans"], "training": {"steps": 50, **keys}}
-    return {"datasets": {"scans": {"pairs": "scans"}}, "models": {"mine": model}}
-
-
-def begin(model, start=None):
-    record_settings(EXPERIMENT / "run", training_provenance(model, "mine", PATCHES, start=start))
-
-
-@pytest.mark.parametrize(
-    ("keys", "forced", "is_kept"),
-    [
-        ({}, (), True),
-        ({"steps": 90}, (), True),
-        ({}, ["restore"], True),
-        ({}, ["train"], False),
-        ({"seed": 1}, (), False),
-    ],
-)
-def test_training_from_scratch_continues_until_it_must_begin_again(keys, forced, is_kept):
-    begin(validate(training(), require_raw=False).models["mine"])
-    project = completed(training(**keys), forced)
-    settings = project.models["mine"].training
-    assert (settings.init_from, settings.optimizer) == (
-        (None, "adamw") if is_kept else ("emdiffuse-n", "muon")
-    )
-
-
-def test_removing_the_start_from_scratch_takes_effect():
-    begin(completed(training(init_from=None)).models["mine"])
-    assert completed(training()).models["mine"].training.init_from == "emdiffuse-n"
-
-
 def test_copy_of_the_pretrained_model_stands_for_it():
     copy = layout.model(Path(), "emdiffuse-n")
     import_model("emdiffuse-n", "emdiffuse-n", copy)
     link = model_provenance(copy)
     assert link.hash != model_provenance(model_folder("emdiffuse-n")).hash
-    model = completed(training()).models["mine"]
-    begin(model, link)
+    model = complete_config(validate(TRAINING, require_raw=False)).models["mine"]
+    record_settings(EXPERIMENT / "run", training_provenance(model, "mine", PATCHES, start=link))
     assert expected_provenance(model, "mine", PATCHES, EXPERIMENT).inputs[1].hash == link.hash
 
 
