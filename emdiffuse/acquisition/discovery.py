@@ -26,31 +26,25 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
 from emdiffuse.acquisition.frames.sources import count_frames, open_combined
-from emdiffuse.config.companions import detector_of, detectors_of_scans, without_companions
 from emdiffuse.config.extensions import format_of_file
 from emdiffuse.config.reading import DEFAULT_READING, Reading
-from emdiffuse.config.sources import (
-    SLICE_NUMBER_WILDCARD,
-    is_slice_file,
-    matching_files,
-    parse_source,
-    pattern_for,
-    without_wildcards,
-)
-from emdiffuse.config.tiles import refuse_tiles_in_subfolders
+from emdiffuse.config.sources import SLICE_NUMBER_WILDCARD, matching_files, parse_source, without_wildcards
 from emdiffuse.decision.request import Request
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import CANVAS_ADVICE, UnequalSectionsError
+from emdiffuse.readers.companions import detector_of, detectors_of_scans, without_companions
 from emdiffuse.readers.continuity import (
     CANNOT_TELL,
     MIN_COMPARABLE_SIDE,
     are_unrelated,
 )
 from emdiffuse.readers.labels import open_segmentation
+from emdiffuse.readers.listing import is_slice_file, pattern_for
 from emdiffuse.readers.names import group_into_stacks
 from emdiffuse.readers.parts import MissingPartError
 from emdiffuse.readers.separate_images import are_separate_images, show_same_field
+from emdiffuse.readers.tiles import refuse_tiles_in_subfolders
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.manifest import Manifest, is_own_folder
 from emdiffuse.runtime.files.outputs import is_own_output

@@ -29,8 +29,9 @@ from emdiffuse.acquisition.pairs.names import Roles
 from emdiffuse.acquisition.pairs.pixels import DISTINCT_PIXEL_RATIO, PairImages
 from emdiffuse.acquisition.pairs.purpose import check_sides
 from emdiffuse.config.reading import DEFAULT_READING, Reading
-from emdiffuse.config.sources import image_files, source_text
+from emdiffuse.config.sources import source_text
 from emdiffuse.imaging.shared_noise import shared_noise, without_share
+from emdiffuse.readers.listing import image_files
 from emdiffuse.readers.state import fingerprint_files
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import atomic_folder

@@ -12,19 +12,20 @@ from glob import escape
 from pathlib import Path
 
 from emdiffuse.config import Config, Dataset, layout
-from emdiffuse.config.companions import without_companions
 from emdiffuse.config.extensions import extension_of, stem_of
 from emdiffuse.config.names import sanitise_name
 from emdiffuse.config.paths import Folders, names_file
 from emdiffuse.config.settings import has_surrogates
-from emdiffuse.config.sources import is_slice_file, matching_files, parse_source
+from emdiffuse.config.sources import matching_files, parse_source
 from emdiffuse.readers import open_source
+from emdiffuse.readers.companions import without_companions
+from emdiffuse.readers.listing import is_slice_file
 from emdiffuse.readers.separate_images import are_separate_images
 from emdiffuse.readers.series import require_same_format
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError
-from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.own_files import without_own_files
+from emdiffuse.runtime.files.records import is_damaged, json_or_empty
 from emdiffuse.runtime.progress import silence_logging
 from emdiffuse.stores.provenance import SourceFile, digest, file_sha256, recorded_sources
 
@@ -107,7 +108,10 @@ def _earlier_images(name: str, dataset: Dataset, results: Path, is_empty: bool) 
 
     But a folder that has files for another group holds a new order, which inherits nothing.
     """
-    last = json_or_empty(layout.listed_images(results, name))
+    listing = layout.listed_images(results, name)
+    if is_damaged(listing):
+        raise ConfigError(f"datasets.{name}: {listing} is damaged; delete it to keep all earlier images")
+    last = json_or_empty(listing)
     if last and last.get("group") != dataset.group and not is_empty:
         return []
     patterns = map(escape, last.get("images", ())) if last else [escape(name) + SEPARATOR + "*"]

@@ -14,7 +14,7 @@ from emdiffuse.models.description import NO_CLEAR_WIN, read_description
 from emdiffuse.models.importing import have_same_weights
 from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.additions import json_or_empty
+from emdiffuse.runtime.files.records import json_or_empty
 
 
 def verdict_of_training(trained: Path, fallback: Path, sampler: Sampler) -> Verdict:

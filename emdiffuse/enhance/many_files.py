@@ -24,7 +24,7 @@ from emdiffuse.acquisition.discovery import (
 )
 from emdiffuse.acquisition.frames.sources import count_frames
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import is_slice_file, parse_source
+from emdiffuse.config.sources import parse_source
 from emdiffuse.decision.decision import SHIPPED_DENOISER
 from emdiffuse.enhance.calls import narrowed_to
 from emdiffuse.enhance.forecast import Forecast
@@ -33,6 +33,7 @@ from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.results import default_output, has_output_suffix, is_result, output_name
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import read_description
+from emdiffuse.readers.listing import is_slice_file
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.files.manifest import is_own_folder

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from emdiffuse.runtime.files.additions import json_or_empty
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.files.work_folders import work_folder
 
 SHORTEST_MINUTES = 0.01

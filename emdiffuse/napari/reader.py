@@ -4,9 +4,9 @@ from collections.abc import Callable
 from typing import Any
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import source_files
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.readers import open_source
+from emdiffuse.readers.listing import source_files
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.viewing.layers import napari_layers
 

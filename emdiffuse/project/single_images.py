@@ -16,7 +16,7 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.decision.decision import needs_filling
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.files.additions import json_or_empty
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.progress import silence_logging
 from emdiffuse.stores.volume import store_kind
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from emdiffuse.config.extensions import COMPRESSION_EXTENSIONS, FORMAT_BY_EXTENSION, SUFFIXES
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import source_files
+from emdiffuse.readers.listing import source_files
 from emdiffuse.readers.stacks import open_stack
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.paths import PathLike

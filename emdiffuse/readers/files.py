@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 
 from emdiffuse.config.extensions import format_of_file
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import image_files, parse_source, require_source, source_text
+from emdiffuse.config.sources import parse_source, source_text
+from emdiffuse.readers.listing import image_files, require_source
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.paths import PathLike
 from emdiffuse.runtime.remedies import opening

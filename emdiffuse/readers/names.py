@@ -26,11 +26,12 @@ from pathlib import Path
 from statistics import median_low
 from typing import NamedTuple
 
-from emdiffuse.config.companions import detectors_of_scans
 from emdiffuse.config.extensions import COMPRESSION_EXTENSIONS, FORMAT_BY_EXTENSION
-from emdiffuse.config.sources import MAX_SUGGESTED_SOURCES, SLICE_NUMBER_WILDCARD
-from emdiffuse.config.tiles import refuse_unstitched_tiles
+from emdiffuse.config.sources import SLICE_NUMBER_WILDCARD
+from emdiffuse.readers.companions import detectors_of_scans
+from emdiffuse.readers.listing import MAX_SUGGESTED_SOURCES
 from emdiffuse.readers.reasons import warn_once
+from emdiffuse.readers.tiles import refuse_unstitched_tiles
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.remedies import Remedy, advise
 from emdiffuse.runtime.wording import natural_key

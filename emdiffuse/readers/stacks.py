@@ -4,8 +4,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import image_files
 from emdiffuse.readers.files import locate, open_file
+from emdiffuse.readers.listing import image_files
 from emdiffuse.runtime.paths import PathLike
 from emdiffuse.runtime.remedies import opening
 

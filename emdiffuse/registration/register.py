@@ -13,11 +13,11 @@ from emdiffuse.config import Alignment
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.registration.provenance import registration_provenance
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.files.permissions import copy_permissions
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import (

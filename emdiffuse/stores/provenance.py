@@ -23,10 +23,11 @@ from pydantic import BaseModel, Field, JsonValue, ValidationError, model_validat
 from emdiffuse.config.reading import Crop, crops_are_disjoint
 from emdiffuse.config.settings import Record, Section, added_field
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.additions import ADDED_ATTRIBUTES_FILE, added_attributes, json_or_empty
+from emdiffuse.runtime.files.additions import ADDED_ATTRIBUTES_FILE, added_attributes
 from emdiffuse.runtime.files.atomic import WriteCheck, as_json, write_atomically, write_json
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.permissions import copy_permissions
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.paths import make_absolute
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import abbreviated_list

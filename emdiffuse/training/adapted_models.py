@@ -19,11 +19,11 @@ from emdiffuse.models.description import DESCRIPTION_FILE, read_description
 from emdiffuse.models.saving import require_model_folder
 from emdiffuse.models.unfinished import ADAPTATION_FILE
 from emdiffuse.runtime.errors import OutputError, StoreError
-from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import move, move_aside, remove
 from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.permissions import copy_permissions, copy_permissions_within
+from emdiffuse.runtime.files.records import is_damaged, json_or_empty
 from emdiffuse.runtime.files.replacing import Replacement, may_overwrite, prepare_replacement
 from emdiffuse.runtime.files.work_folders import resumable_work_folder, work_folder
 from emdiffuse.runtime.progress import logger
@@ -126,6 +126,8 @@ def _marked_files(model: Path) -> list[Path]:
 
 def _is_continuation(new: Path, earlier: Path) -> bool:
     """Return whether a model comes from the same training as an earlier one, and has at least its steps."""
+    if is_damaged(earlier / "metrics.json"):
+        return False
     with suppress(StoreError):
         new_identity, identity = (training_identity(read_provenance(model)) for model in (new, earlier))
         new_steps, steps = (json_or_empty(model / "metrics.json").get("steps", 0) for model in (new, earlier))

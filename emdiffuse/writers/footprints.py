@@ -30,11 +30,12 @@ from emdiffuse.readers.labels import open_labels
 from emdiffuse.readers.selection import open_location
 from emdiffuse.readers.stacks import open_stack
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
-from emdiffuse.runtime.files.additions import image_metadata, json_or_empty
+from emdiffuse.runtime.files.additions import image_metadata
 from emdiffuse.runtime.files.embedded import detect_suffix
 from emdiffuse.runtime.files.hdf5 import open_hdf5
 from emdiffuse.runtime.files.hdf5_additions import RAW_DATASET, is_hdf5
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.files.replacing import Replacement, require_replaceable
 from emdiffuse.runtime.progress import silence_logging
 from emdiffuse.stores.digests import read_digests

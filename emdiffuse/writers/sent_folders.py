@@ -17,7 +17,7 @@ from pathlib import Path
 
 from emdiffuse.config import layout
 from emdiffuse.runtime.errors import OutputError
-from emdiffuse.runtime.files.additions import MANIFEST, json_or_empty
+from emdiffuse.runtime.files.additions import MANIFEST
 from emdiffuse.runtime.files.atomic import scratch_folder, write_json
 from emdiffuse.runtime.files.copies import is_copy, keep_copy
 from emdiffuse.runtime.files.drafts import draft_of
@@ -27,6 +27,7 @@ from emdiffuse.runtime.files.links import link_tree
 from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, Manifest, write_checksums
 from emdiffuse.runtime.files.moving import move, move_aside, remove
 from emdiffuse.runtime.files.permissions import copy_permissions, copy_permissions_within, inherit_group
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.files.replacing import foreign_content
 from emdiffuse.stores.provenance import digest
 from emdiffuse.writers import WRITING_ACTIVITY

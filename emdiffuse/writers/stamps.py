@@ -21,8 +21,9 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import ParsedSource, image_files, parse_source
+from emdiffuse.config.sources import ParsedSource, parse_source
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.readers.listing import image_files
 from emdiffuse.readers.state import files_in
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.embedded import METHODS_PATTERN

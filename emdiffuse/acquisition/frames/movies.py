@@ -24,10 +24,10 @@ from emdiffuse.acquisition.frames.combined import MIN_IMAGE_SIDE, AveragedFrames
 from emdiffuse.acquisition.frames.drift import common_structure, find_shift
 from emdiffuse.acquisition.frames.sources import count_frames, open_pair_image
 from emdiffuse.config.reading import Crop, Reading
-from emdiffuse.config.sources import source_files
 from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.shared_noise import have_same_noise, shared_noise
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.listing import source_files
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import silence_logging

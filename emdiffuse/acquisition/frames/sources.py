@@ -9,9 +9,9 @@ from emdiffuse.acquisition.pairs.names import role_of
 from emdiffuse.config import Dataset
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.config.removed_keys import removed_key_error
-from emdiffuse.config.sources import pattern_for, source_files
 from emdiffuse.readers import open_array, open_source
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.listing import pattern_for, source_files
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import silence_logging
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from emdiffuse.acquisition.pairs.layouts import dataset_pairs
 from emdiffuse.config import Config, Dataset
-from emdiffuse.config.sources import source_files
+from emdiffuse.readers.listing import source_files
 from emdiffuse.runtime.errors import ConfigError, DataError
 
 FINGERPRINT_BYTES = 256

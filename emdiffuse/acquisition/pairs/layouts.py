@@ -42,10 +42,10 @@ from emdiffuse.acquisition.pairs.words import (
     has_scan_word,
 )
 from emdiffuse.config import Dataset
-from emdiffuse.config.companions import without_companions
 from emdiffuse.config.extensions import PICTURE_EXTENSIONS, SUFFIXES
 from emdiffuse.config.reading import DEFAULT_READING, Reading
-from emdiffuse.config.sources import image_files, is_slice_file
+from emdiffuse.readers.companions import without_companions
+from emdiffuse.readers.listing import image_files, is_slice_file
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.own_files import DERIVED_NAME, without_own_files

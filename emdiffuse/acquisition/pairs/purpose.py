@@ -37,9 +37,9 @@ from emdiffuse.acquisition.pairs.words import (
     names_repeats,
 )
 from emdiffuse.config.reading import DEFAULT_READING, Reading
-from emdiffuse.config.sources import is_slice_file
-from emdiffuse.config.tiles import refuse_tiles_in_subfolders
 from emdiffuse.readers import continuity
+from emdiffuse.readers.listing import is_slice_file
+from emdiffuse.readers.tiles import refuse_tiles_in_subfolders
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger, silence_logging

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.evaluation.report.rendering import render
-from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.writers.export_record import PAGE_MARK, Export
 from emdiffuse.writers.sent_folders import Contents
 

@@ -31,8 +31,8 @@ from emdiffuse.evaluation.report.stacks import MAX_STACK_BYTES, StackSection, te
 from emdiffuse.readers import open_source
 from emdiffuse.readers.corrected import as_upright
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.progress import progress, silence_logging
 from emdiffuse.stores.placement import VoxelGrid
 from emdiffuse.stores.provenance import digest

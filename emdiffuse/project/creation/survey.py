@@ -24,11 +24,12 @@ from emdiffuse.config.extensions import uncompressed_name
 from emdiffuse.config.instruments import MAX_ISOTROPIC_RATIO, Instrument
 from emdiffuse.config.names import sanitise_name
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import parse_source, pattern_covering, without_wildcards
+from emdiffuse.config.sources import parse_source, without_wildcards
 from emdiffuse.config.voxel_sizes import complete_voxel_size
 from emdiffuse.project.creation.opening import DEFAULT_SOURCE_OPTIONS, SourceOptions
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import require_intensities
+from emdiffuse.readers.listing import pattern_covering
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import logger, progress

@@ -28,7 +28,7 @@ from emdiffuse.project.completion import Project
 from emdiffuse.project.rules import RULES
 from emdiffuse.restoration.plans.footprint import DRIVER_MB, MAX_PROCESSES_PER_GPU
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.files.additions import json_or_empty
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.journal import slices_per_task
 
 DEFAULT_CORES = 2

@@ -32,8 +32,8 @@ from emdiffuse.project.jobs.job_list import JobList
 from emdiffuse.project.jobs.receipts import Receipt, fingerprint
 from emdiffuse.project.patch_settings import model_with_patch_settings
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.stores.provenance import Provenance, file_or_backup, read_provenance, read_raw_metadata
 from emdiffuse.version import __version__
 

@@ -16,7 +16,7 @@ from emdiffuse.project.jobs.job import Job
 from emdiffuse.project.jobs.job_list import JobList
 from emdiffuse.project.jobs.receipts import Receipt, read_receipt, receipt_file
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.additions import NO_GRID, json_or_empty
+from emdiffuse.runtime.files.additions import NO_GRID
 from emdiffuse.runtime.files.atomic import atomic_file, discard_folder, scratch_folder, swap_in, write_json
 from emdiffuse.runtime.files.copies import is_copy
 from emdiffuse.runtime.files.hdf5_additions import is_hdf5
@@ -24,6 +24,7 @@ from emdiffuse.runtime.files.leftovers import TEMPORARY_PATTERN
 from emdiffuse.runtime.files.links import link_file, link_folder
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.moving import remove
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.files.replacing import Replacement, keep_if_foreign, require_replaceable
 from emdiffuse.stores.provenance import backup_path
 

@@ -17,8 +17,8 @@ from emdiffuse.patches.provenance import matches_settings
 from emdiffuse.restoration.planning.begun import has_finished_result, is_of_this_release
 from emdiffuse.restoration.plans.plan import marker_file, matches_plan, read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.manifest import Manifest, describe_loss
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import Provenance, raw_file_provenance, read_provenance
 from emdiffuse.version import __version__

@@ -63,7 +63,7 @@ from emdiffuse.project.running.status.terminal import StageProgress, hide_routin
 from emdiffuse.project.running.targets import check_targets
 from emdiffuse.readers.arrivals import describe_waiting, stacks_ending_at
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, escape_controls
-from emdiffuse.runtime.files.additions import json_or_empty
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.journal import record_folders
 from emdiffuse.runtime.mentions import forward_messages
 from emdiffuse.runtime.paths import files_below

@@ -15,9 +15,9 @@ from pathlib import Path
 from emdiffuse.config import layout
 from emdiffuse.registration.stacks.external_transforms import read_transforms
 from emdiffuse.runtime.errors import DataError, StoreError
-from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.moving import discard
 from emdiffuse.runtime.files.permissions import remove_until_rewritten
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.stores.placement import Placement
 from emdiffuse.stores.provenance import (
     Provenance,

@@ -15,13 +15,14 @@ from emdiffuse.restoration.plans.plan import (
     restored_origin,
     restored_voxel_size,
 )
-from emdiffuse.runtime.files.additions import MANIFEST, ImageGrid, json_or_empty, list_nodes, read_grid
+from emdiffuse.runtime.files.additions import MANIFEST, ImageGrid, list_nodes, read_grid
 from emdiffuse.runtime.files.atomic import discard_folder, scratch_folder, swap_in
 from emdiffuse.runtime.files.leftovers import TEMPORARY_PATTERN
 from emdiffuse.runtime.files.links import link_file, link_folder
 from emdiffuse.runtime.files.manifest import Manifest, write_manifest
 from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.permissions import copy_permissions, remove_until_rewritten
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.files.replacing import Replacement
 from emdiffuse.stores.digests import read_digests
 from emdiffuse.stores.facts import EMPTY_LAYER

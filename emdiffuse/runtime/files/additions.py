@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 from emdiffuse.runtime.files.links import link_tree
 from emdiffuse.runtime.files.permissions import writable
+from emdiffuse.runtime.files.records import json_or_empty
 
 MANIFEST = ".emdiffuse"
 """File that marks a folder as written by emdiffuse, and lists its contents."""
@@ -158,14 +159,6 @@ def image_metadata(folder: Path) -> dict[str, Any]:
     with contextlib.suppress(LookupError, TypeError, ValueError):
         return dict(_multiscale(folder)["metadata"])
     return json_or_empty(folder / "info")
-
-
-def json_or_empty(file: Path) -> dict[str, Any]:
-    """Return the mapping in a JSON file; it is empty if the file is missing or damaged."""
-    with contextlib.suppress(OSError, ValueError):
-        content = json.loads(file.read_text(encoding="utf-8"))
-        return content if isinstance(content, dict) else {}
-    return {}
 
 
 def read_grid(folder: Path) -> ImageGrid | None:

@@ -9,8 +9,8 @@ from itertools import dropwhile, takewhile
 from pathlib import Path
 
 from emdiffuse.runtime.errors import OutputError
-from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.moving import unused_name
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.paths import make_absolute
 
 STORE_SUFFIXES = (".zarr", ".n5", ".precomputed")

@@ -35,7 +35,6 @@ from emdiffuse.runtime.files.additions import (
     SLICE_PATTERN,
     find_additions,
     image_metadata,
-    json_or_empty,
     list_nodes,
     read_attributes,
 )
@@ -43,6 +42,7 @@ from emdiffuse.runtime.files.embedded import HDF5_SUFFIXES, METHODS_PATTERN, det
 from emdiffuse.runtime.files.hdf5 import open_hdf5
 from emdiffuse.runtime.files.members import recorded_members
 from emdiffuse.runtime.files.permissions import writable
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.files.shards import ZARR_METADATA, first_lost_file, lost_files
 from emdiffuse.runtime.files.truncation import is_truncated
 from emdiffuse.runtime.paths import make_absolute

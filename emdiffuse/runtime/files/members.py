@@ -8,7 +8,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
-from emdiffuse.runtime.files.additions import is_node, json_or_empty, read_attributes
+from emdiffuse.runtime.files.additions import is_node, read_attributes
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.files.shards import ZARR_METADATA, member_paths
 
 RESTORED_IMAGES = ("restored", "uncertainty", "lower", "upper", "empty")

@@ -7,7 +7,8 @@ import pytest
 
 from emdiffuse.config import sources
 from emdiffuse.config.paths import names_file
-from emdiffuse.config.sources import parse_source, pattern_for, source_files, without_wildcards
+from emdiffuse.config.sources import parse_source, without_wildcards
+from emdiffuse.readers.listing import pattern_for, source_files
 from emdiffuse.runtime.errors import DataError
 
 

@@ -24,7 +24,7 @@ from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.restoration.plans.footprint import DRIVER_MB
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.files.additions import json_or_empty
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.training.slurm import sbatch_options
 from emdiffuse.training.starting_model import width_notices
 from emdiffuse.writers import VolumeFormat

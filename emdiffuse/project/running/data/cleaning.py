@@ -46,6 +46,7 @@ from emdiffuse.runtime.files import hdf5_additions
 from emdiffuse.runtime.files.additions import NO_GRID, added_attributes
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.moving import remove
+from emdiffuse.runtime.files.records import is_damaged
 from emdiffuse.runtime.files.replacing import require_replaceable
 from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.progress import progress
@@ -300,6 +301,8 @@ def _irreplaceable_content(store: Path) -> str | None:
         return "it holds data that emdiffuse did not write" if has_additions else None
     if added := Manifest(store).additions:
         return f"emdiffuse did not write {added[0].relative_to(store)}"
+    if is_damaged(store / "zarr.json"):
+        return "its zarr.json, which may hold your attributes, is damaged"
     if attribute := next(iter(added_attributes(store)), None):
         return f"emdiffuse did not write its attribute '{attribute}'"
     return None

@@ -28,7 +28,7 @@ from emdiffuse.acquisition.conversion.provenance import (
 from emdiffuse.acquisition.conversion.remote import keep_recorded_checksum, remote_change
 from emdiffuse.config import Dataset, layout
 from emdiffuse.config.paths import Folders, names_file
-from emdiffuse.config.sources import MARKER_FILES, is_pattern, parse_source, source_files
+from emdiffuse.config.sources import MARKER_FILES, is_pattern, parse_source
 from emdiffuse.project.running.data.losses import MAX_HASHED_BYTES, lost_files, sha256_of
 from emdiffuse.project.running.earlier_runs import without_permissions
 from emdiffuse.readers.arrivals import (
@@ -38,14 +38,15 @@ from emdiffuse.readers.arrivals import (
     stacks_ending_at,
     waiting_files,
 )
+from emdiffuse.readers.listing import source_files
 from emdiffuse.readers.names import sort_slices
 from emdiffuse.readers.stacks import open_stack
 from emdiffuse.readers.state import files_in
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
-from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import atomic_file, write_atomically, write_json
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.permissions import copy_file
+from emdiffuse.runtime.files.records import is_damaged, json_or_empty
 from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
 from emdiffuse.runtime.progress import silence_logging
 from emdiffuse.stores.provenance import (
@@ -218,7 +219,11 @@ class RawInput:
                 return f"some of the raw files of its export {out} are gone"
         # A purge leaves the folders, unlike a user who starts afresh.
         was_restored = layout.restored_store(self._results, self.name, "*").parents[1].exists()
-        seen = json_or_empty(self._receipt).get("entries", {}) if was_restored and self.paths else {}
+        if not (was_restored and self.paths):
+            return None
+        if is_damaged(self._receipt):
+            return f"the last list of its raw files, {self._receipt}, is damaged"
+        seen = json_or_empty(self._receipt).get("entries", {})
         present = {self._name_of(path) for path in self.paths}
         gone = [path for path in seen if self._name_of(Path(path)) not in present and not Path(path).exists()]
         return f"its raw file {min(gone)} is gone" if gone else None

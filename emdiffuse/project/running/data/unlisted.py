@@ -10,9 +10,9 @@ from emdiffuse.config import Config, layout
 from emdiffuse.project.jobs.receipts import receipt_file
 from emdiffuse.project.running.data.raw_inputs import first_changed_source
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.moving import remove
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.stores.provenance import recorded_sources
 from emdiffuse.writers.export_record import export_of, read_export
 from emdiffuse.writers.export_stamps import MEASURED_LABEL, exported_result

@@ -17,8 +17,8 @@ from emdiffuse.evaluation.result_warnings import result_warnings, warning_lines
 from emdiffuse.project.running.data.unlisted import unlisted_results
 from emdiffuse.project.running.status.jobs import SILENT_END_PHRASE, ScheduledJob, undecided
 from emdiffuse.runtime.errors import escape_controls
-from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.wording import abbreviated_list, plural, terminal_width, wrap_line
 from emdiffuse.stores.metadata import is_finished
 

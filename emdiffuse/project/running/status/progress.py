@@ -28,7 +28,7 @@ from emdiffuse.project.running.status.jobs import JobRecord, ScheduledJob, is_ne
 from emdiffuse.restoration.plans.plan import WORK_PREFIX, Plan, read_plan
 from emdiffuse.restoration.running.written import describe_kept, measure_progress
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
-from emdiffuse.runtime.files.additions import json_or_empty
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.progress import format_duration
 from emdiffuse.runtime.slurm.jobs import QueuedJob, queued_jobs

@@ -9,9 +9,9 @@ import pytest
 
 from emdiffuse.acquisition.conversion.checksums import file_checksums
 from emdiffuse.config import Dataset
-from emdiffuse.config.sources import source_files
 from emdiffuse.project.running.data import raw_inputs
 from emdiffuse.project.running.data.raw_inputs import DirectoryEntry, RawFiles
+from emdiffuse.readers.listing import source_files
 from emdiffuse.stores.provenance import sources_as_json
 
 

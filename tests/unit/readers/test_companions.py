@@ -7,7 +7,7 @@ import zarr
 from microscope_files import nifti, tia
 
 from emdiffuse.acquisition.discovery import DiscoveryOptions, find_datasets
-from emdiffuse.config.companions import without_companions
+from emdiffuse.readers.companions import without_companions
 
 TISSUE = np.random.default_rng(0).integers(0, 256, (5, 24, 32), np.uint8)
 

@@ -12,11 +12,14 @@ Conventions
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 from emdiffuse.config.extensions import PICTURE_EXTENSIONS, extension_of, is_compressed, stem_of
+from emdiffuse.readers.reasons import read_errors
+from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.own_files import series_name
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.wording import abbreviated_list
@@ -106,7 +109,8 @@ def _holds_labels(file: Path) -> bool:
     from emdiffuse.imaging.segmentations import is_segmentation
 
     is_named_so = _NAMED_AS_LABELS.search(file.name) is not None
-    try:
+    # The reader says what is wrong with the file, if that is taken.
+    with suppress(DataError), read_errors(str(file), "NIfTI"):
         import nibabel
 
         image: Any = nibabel.load(file, keep_file_open=True)
@@ -114,8 +118,7 @@ def _holds_labels(file: Path) -> bool:
             return True
         # Ragged labels have few flat regions, but unlike in an image, most neighbours are equal.
         return is_named_so and all((plane[1:] == plane[:-1]).mean() > 0.5 for plane in _planes(image.dataobj))
-    except Exception:  # the reader says what is wrong, if the file is taken
-        return is_named_so
+    return is_named_so
 
 
 def _planes(array: Any) -> Iterator[Any]:
