@@ -30,15 +30,17 @@ def check_groups(config: Entries) -> None:
                 f"datasets.{name}.group: '{other}' and '{dataset.group}' differ only in case, which some "
                 "disks ignore; spell them alike, or rename one"
             )
-    measured = {layout.measured_name(name).casefold() for name in config.datasets}
-    measured |= {(layout.UNCERTAINTY_PREFIX + item.file_name).casefold() for item in config.restorations}
+    prefixed = {layout.measured_name(name).casefold() for name in config.datasets}
+    prefixed |= {(layout.UNCERTAINTY_PREFIX + item.file_name).casefold() for item in config.restorations}
+    images = (item for item in config.exported_restorations if config.datasets[item.dataset].images)
+    prefixed |= {(layout.RESTORED_PREFIX + item.file_name).casefold() for item in images}
     for item in config.exported_restorations:
         group = config.datasets[item.dataset].group
         taken = {layout.INDEX_NAME} if group else groups.keys()
-        if item.file_name.casefold() in {*taken, *measured}:
+        if item.file_name.casefold() in {*taken, *prefixed}:
             raise ValueError(
                 f"datasets.{item.dataset}: its export '{item.file_name}' would have the name of a group, an "
-                "index, measured slices or an uncertainty; rename the dataset"
+                "index, or a file of another dataset; rename the dataset"
             )
     _require_neutral_names(config)
 

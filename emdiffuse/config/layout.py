@@ -27,7 +27,7 @@ EXPORT_EXTENSIONS: dict[ExportFormat, str] = {
 PRETRAINED_LABEL = "pretrained"
 """Stands in the name of an export for a trained model that has given way."""
 RESTORED_PREFIX = "restored-"
-"""How the name of one of several exported images begins, so that it differs from that of its raw file."""
+"""How the name of an exported image begins if it could otherwise be that of its raw file."""
 MEASURED_PREFIX = "measured-"
 UNCERTAINTY_PREFIX = "uncertainty-"
 INDEX_NAME = "index"

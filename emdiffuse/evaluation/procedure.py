@@ -364,8 +364,9 @@ class RestorationProcedure:
                 f" ({self.adjusted} of {measured_count} slices)" if self.adjusted < measured_count else ""
             )
             yield f"{opening} matches the measured slice to within its noise{portion}."
-        if where := self.facts.returned_detail:
-            yield f"A share of the fine detail that was removed from noisy slices was added back {where}."
+        if self.facts.returned_detail:
+            where = "" if self.facts.returned_detail == "evenly" else ", mainly where they show structure"
+            yield f"Part of the fine detail that denoising removed was returned to the slices{where}."
         if sampler.even and grid.real(0) is not None:
             yield "For an even texture, each measured slice was interpolated from the new ones beside it."
 

@@ -52,9 +52,7 @@ def hand_over(
             is_complete[layout.delivery_folder(results, group)] = False
             errors.append(f"error: {layout.delivery_folder(results, group)} is not up to date: {error}")
 
-    lines = [
-        f"{folder} is no longer listed, but stays, as it is write-protected." for folder in folders.protected
-    ]
+    lines = [f"{folder} is write-protected, and so stays as it was sent." for folder in folders.protected]
     if names := abbreviated_list([path.name for path in folders.withdrawn], 5):
         lines.append(f"Not to be handed over, and so moved to {layout.withdrawn_folder(results)}: {names}")
     if paths := [f"{path}{'' if is_complete[path] else ' (incomplete)'}" for path in sorted(is_complete)]:

@@ -78,9 +78,13 @@ def export_result(
         parts = _write_measured(writer, slices, out.parent)
         if out.is_dir() and not Manifest(out).is_ours:  # it has held separate images
             writer.keep_only(parts)
+        name = out.name
+        raw_names = {file.name.casefold() for file in writer.checksums}
+        if image.voxels.shape[0] == 1 and name.casefold() in raw_names:
+            out = out.with_name(layout.RESTORED_PREFIX + name)
         writer.write(image, out)
         if uncertainty:
-            parts.append(out.with_name(layout.UNCERTAINTY_PREFIX + out.name))
+            parts.append(out.with_name(layout.UNCERTAINTY_PREFIX + name))
             writer.write(uncertainty, parts[-1])
     export = Export(result_hash, format, out, tuple(parts))
     writer.keep_only(export.files)

@@ -68,6 +68,10 @@ def exchange_paths(first: Path, second: Path) -> bool:
 
 def copy_access_list(source: Path, target: Path) -> None:
     """Copy the access control list of a path, if that is possible; its mode and times may go with it."""
+    if sys.platform == "linux":  # the target's own lists would stay if the source has none
+        for attribute in ("system.posix_acl_access", "system.posix_acl_default"):
+            with suppress(OSError):
+                os.removexattr(target, attribute)
     with suppress(OSError):
         shutil.copystat(source, target)  # this includes the list only on Linux
     if sys.platform == "darwin":

@@ -37,6 +37,7 @@ def exported_result(results: Path, file: Path) -> Path | None:
     path_digest = parse_stamp(Manifest(file).history).path_digest
     names = (re.sub(r"-earlier-\d+", "", name) for name in (file.name, file.parent.name))
     stems = {name.removesuffix(ending) for name in names for ending in layout.EXPORT_EXTENSIONS.values()}
+    stems |= {stem.removeprefix(layout.RESTORED_PREFIX) for stem in stems}
     readings = [reading for stem in stems for reading in _readings(results, stem)]
     # Each image of a folder may be a dataset of its own, FOLDER#IMAGE. Its name follows a prefix.
     readings += [(f"{name}#{stem.partition('-')[2]}", label) for name, label in readings for stem in stems]
@@ -60,8 +61,9 @@ def _readings(results: Path, name: str) -> Iterator[tuple[str, str]]:
 
 def existing_exports(results: Path, dataset: str) -> dict[Path, Path]:
     """Return the exports of a dataset in any format and group, each with the path of its result."""
-    patterns = (f"{group}{escape(dataset)}*" for group in ("", "*/"))
-    files = [file for pattern in patterns for file in layout.delivery_folder(results).glob(pattern)]
-    files += results.glob(f"{layout.export_folder(Path(), escape(dataset), '*')}/{escape(dataset)}*")
+    folders = [layout.delivery_folder(Path(), group) for group in ("", "*")]
+    folders.append(layout.export_folder(Path(), escape(dataset), "*"))
+    names = [f"{prefix}{escape(dataset)}*" for prefix in ("", layout.RESTORED_PREFIX)]
+    files = [file for folder in folders for name in names for file in results.glob(folder / name)]
     stores = {file: exported_result(results, file) for file in files if "-earlier-" not in file.name}
     return {file: store for file, store in stores.items() if store and store.parents[1].name == dataset}

@@ -26,7 +26,11 @@ from emdiffuse.runtime.files.leftovers import remove_leftovers
 from emdiffuse.runtime.files.links import link_tree
 from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, Manifest, write_checksums
 from emdiffuse.runtime.files.moving import move, move_aside, remove
-from emdiffuse.runtime.files.permissions import copy_permissions, copy_permissions_within, inherit_group
+from emdiffuse.runtime.files.permissions import (
+    copy_permissions,
+    copy_permissions_within,
+    give_new_permissions,
+)
 from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.files.replacing import foreign_content
 from emdiffuse.stores.provenance import digest
@@ -47,7 +51,7 @@ class SentFolders:
     * wanted: the contents of each.
     * columns: the headings of the notes that their pages show.
     * withdrawn: the new paths of what has left them.
-    * protected: the folders of closed orders that were left as they are.
+    * protected: the folders that were left as they are: of closed orders, or with an earlier release's pages.
     """
 
     def __init__(self, results: Path, wanted: Mapping[str, Contents], columns: Sequence[str] = ()) -> None:
@@ -90,7 +94,10 @@ class SentFolders:
         leaving = sorted(set(self._own_entries(folder, recorded, identities)) - present)
 
         if (arriving or leaving) and folder.exists() and not os.access(folder, os.W_OK):
-            if identities or any(_identity(folder / name) in self._delivered for name in leaving):
+            has_moved = any(_identity(folder / name) in self._delivered for name in leaving)
+            is_closed = not (identities or has_moved)
+            differs_in_pages = all(isinstance(arriving.get(name), str) for name in (*arriving, *leaving))
+            if not (is_closed or (differs_in_pages and not recorded)):
                 raise OutputError("it is write-protected; allow writing, or move it elsewhere")
             self.protected.append(folder)
             return
@@ -166,7 +173,7 @@ def _exchange(folder: Path, arriving: Contents, leaving: Collection[Path], in_pl
     with scratch_folder(folder / STAGING_NAME) as staging:
         for name, source in arriving.items():
             _write(source, staging / name)
-            inherit_group(folder, staging / name)
+            give_new_permissions(staging / name)
             earlier = folder / name
             if name in leaving and earlier.exists() and earlier.is_dir() == (staging / name).is_dir():
                 copy_permissions(earlier, staging / name)

@@ -17,7 +17,7 @@ from helpers import INTENSITY, made_once, volume_facts, without_bm3d, write_volu
 from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import parse
 from emdiffuse.evaluation.evaluate import evaluate
-from emdiffuse.evaluation.report.handing_over import Delivery, pages_of_folder
+from emdiffuse.evaluation.report.handing_over import Delivery, folder_contents
 from emdiffuse.evaluation.report.write import write_report
 from emdiffuse.stores.array import create_image_array
 from emdiffuse.stores.volume import open_volume, write_image_metadata
@@ -118,9 +118,10 @@ def report(folder: Path, config: dict = CONFIG) -> str:
         export.write(layout.export_marker(results, item.dataset, item.label))
         deliveries.append(Delivery(item, export))
     write_report(parsed, results, folder / "experiments", folder / "report.html")
-    for name, text in pages_of_folder(parsed, results, "", deliveries):
-        layout.delivery_folder(results).mkdir(exist_ok=True)
-        (layout.delivery_folder(results) / name).write_text(text, encoding="utf-8")
+    for name, source in folder_contents(parsed, results, "", deliveries).items():
+        if isinstance(source, str):
+            layout.delivery_folder(results).mkdir(exist_ok=True)
+            (layout.delivery_folder(results) / name).write_text(source, encoding="utf-8")
     return (folder / "report.html").read_text()
 
 

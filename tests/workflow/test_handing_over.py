@@ -16,6 +16,7 @@ from small_project import Project
 
 from emdiffuse.config import layout
 from emdiffuse.project.exports import export_result
+from emdiffuse.writers.export_stamps import exported_result
 
 pytestmark = pytest.mark.slow
 
@@ -163,6 +164,16 @@ def test_pages_follow_the_sheet_although_a_new_specimen_fails(project, tmp_path)
     assert done.returncode and 'href="liver.html"' in index.read_text(encoding="utf-8")
     assert f"{MARKER}_lab (incomplete)" in done.stdout + done.stderr
     assert "Missing: torn" in index.read_text(encoding="utf-8")
+
+
+def test_single_image_does_not_get_the_name_of_its_raw_file(project, tmp_path):
+    tifffile.imwrite(tmp_path / "cell.tif", tifffile.imread(project.folder / "liver.tif")[0])
+    config = {"datasets": {"cell": {"source": "cell.tif", "group": "meier"}}, "export": "tiff"}
+    project = Project.existing(tmp_path, config, project.commands)
+    project.run()
+    names = {file.name for file in files_of(tmp_path / "results/exported/meier")}
+    assert names == {"index.html", "cell.html", "restored-cell.tif", "measured-cell.tif"}
+    assert exported_result(tmp_path / "results", tmp_path / "results/exported/meier/restored-cell.tif")
 
 
 def test_terminal_is_brief_and_narrow(project, tmp_path):

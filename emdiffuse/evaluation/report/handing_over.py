@@ -5,7 +5,7 @@ sheet. So notes, groups and missing specimens reach the pages without any pictur
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -30,6 +30,29 @@ class Delivery(NamedTuple):
         return self.is_outdated or not self.export
 
 
+class _Part(NamedTuple):
+    """A delivery with its card, and with the name of its `image` if it is one of a folder of unlike ones."""
+
+    delivery: Delivery
+    card: dict[str, Any] | None
+    image: str
+
+
+class _Specimen(NamedTuple):
+    """A row of the sheet. Each of its `variants` has a title, and a page that its parts share."""
+
+    name: str
+    notes: Mapping[str, str]
+    variants: dict[str, list[_Part]]
+
+    def missing(self) -> Iterator[str]:
+        """Yield the names of the results that the folder lacks."""
+        for title, parts in self.variants.items():
+            for part in parts:
+                if part.delivery.is_missing:
+                    yield f"{title}/{part.image}" if part.image else title
+
+
 def export_key(export: Export) -> list[str]:
     """Return what ties a card to the export that it describes."""
     return [export.result_hash, *(export.name_of(file).as_posix() for file in export.files)]
@@ -39,46 +62,39 @@ def folder_contents(config: Config, results: Path, group: str, deliveries: Seque
     """Return all that belongs in the folder of a group, which is "" for the results that have none."""
     exports = filter(None, (delivery.export for delivery in deliveries))
     files: Contents = {export.name_of(file): file for export in exports for file in export.files}
-    files.update(pages_of_folder(config, results, group, deliveries))
+    specimens = _specimens(config, results, deliveries)
+    for specimen in specimens:
+        files.update(_pages_of(specimen, group))
+    if group:
+        missing = [name for specimen in specimens for name in specimen.missing()]
+        index = _page("index", title=group, specimens=specimens, missing=missing)
+        files[Path(f"{layout.INDEX_NAME}.html")] = index
     return files
 
 
-def pages_of_folder(
-    config: Config, results: Path, group: str, deliveries: Sequence[Delivery]
-) -> Iterator[tuple[Path, str]]:
-    """Yield the name and the text of each page and table of a folder, and of a `group`'s index."""
+def _specimens(config: Config, results: Path, deliveries: Sequence[Delivery]) -> list[_Specimen]:
+    """Return the specimens of some deliveries, in the order of the configuration."""
     order = {name: position for position, name in enumerate(config.datasets)}
-    # A folder of unlike images has a restoration for each, which share a page.
-    specimens: dict[str, dict[str, list[dict[str, Any]]]] = defaultdict(lambda: defaultdict(list))
-    notes = {}
-    missing = []
+    specimens: dict[str, _Specimen] = {}
     for delivery in sorted(deliveries, key=lambda delivery: order[delivery.item.dataset]):
-        item = delivery.item
-        dataset = config.datasets[item.dataset]
-        name = dataset.part_of or item.dataset
-        notes[name] = dataset.notes
-        title = item.but(dataset=name).file_name
+        dataset = config.datasets[delivery.item.dataset]
+        name = dataset.part_of or delivery.item.dataset
+        specimen = specimens.setdefault(name, _Specimen(name, dataset.notes, defaultdict(list)))
         image = Path(dataset.source or "").name if dataset.part_of else ""
-        specimens[name][title].append(
-            {**delivery._asdict(), "card": _card(results, delivery), "image": image}
-        )
-        if delivery.is_missing:
-            missing.append(f"{title}/{image}" if image else title)
+        title = delivery.item.but(dataset=name).file_name
+        specimen.variants[title].append(_Part(delivery, _card(results, delivery), image))
+    return list(specimens.values())
 
-    for name, variants in specimens.items():
-        for parts in variants.values():
-            if drawn := [part for part in parts if part["card"]]:
-                values = {"title": name, "group": group, "notes": notes[name], "parts": parts}
-                yield (
-                    Path(drawn[0]["export"].page_name),
-                    _page("specimen", export=drawn[0]["export"], **values),
-                )
-        cards = [part["card"] for parts in variants.values() for part in parts if part["card"]]
-        if table := next((card["table"] for card in cards if card["table"]), None):
-            yield Path(f"{layout.measured_name(name)}.csv"), table
-    if group:
-        index = _page("index", title=group, specimens=specimens, notes=notes, missing=missing)
-        yield Path(f"{layout.INDEX_NAME}.html"), index
+
+def _pages_of(specimen: _Specimen, group: str) -> Iterator[tuple[Path, str]]:
+    """Yield the name and the text of the page of each variant, and of the table of the slices."""
+    for parts in specimen.variants.values():
+        if export := next((part.delivery.export for part in parts if part.card), None):
+            values = {"title": specimen.name, "group": group, "notes": specimen.notes}
+            yield Path(export.page_name), _page("specimen", export=export, parts=parts, **values)
+    cards = (part.card for parts in specimen.variants.values() for part in parts if part.card)
+    if table := next((card["table"] for card in cards if card["table"]), None):
+        yield Path(f"{layout.measured_name(specimen.name)}.csv"), table
 
 
 def _card(results: Path, delivery: Delivery) -> dict[str, Any] | None:

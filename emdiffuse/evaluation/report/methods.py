@@ -95,7 +95,10 @@ def _validation_sentence(result: dict[str, Any]) -> str:
 
 
 def _describe_gain(gain: Gain) -> str:
-    return f"{gain.amount} in {gain.measure} (95 % interval {gain.interval})"
+    """Describe a gain, without an interval that has no width, as two similar images give it."""
+    low, _, high = gain.interval.partition(" to ")
+    interval = "" if low == high else f" (95 % interval {gain.interval})"
+    return f"{gain.amount} in {gain.measure}{interval}"
 
 
 def cited_references(config: Config, evaluations: list[dict[str, Any]]) -> list[tuple[str, str, str]]:

@@ -49,7 +49,7 @@ def describe_failure(path: Path | str, action: str, code: int, message: str = ""
     """
     cause = os.strerror(code) if code else message or "the cause is unknown"
     if code in DISK_FULL_ERRNOS:
-        file = Path(path).absolute()  # which need not exist
+        file = Path(os.path.realpath(path))  # it need not exist, and may be reached through a link
         mount = next((folder for folder in (file, *file.parents) if os.path.ismount(folder)), file.anchor)
         return f"{path}: cannot be {action}: the disk at {mount} is full; free space there and start again"
     if code in (errno.ENOENT, errno.EINVAL) and system.is_path_too_long(path, TEMPORARY_NAME_LENGTH):

@@ -102,13 +102,20 @@ def copy_permissions_within(earlier: Path, new: Path) -> None:
             copy_permissions(example, path)
 
 
-def inherit_group(folder: Path, path: Path) -> None:
-    """Give a hard link, or a folder of them, the group that new files get in a folder with the setgid bit."""
-    status = folder.stat()
-    if status.st_mode & stat.S_ISGID:
+def give_new_permissions(path: Path) -> None:
+    """Give a hard link, or a folder of them, the permissions that new files and folders get beside it.
+
+    These follow from the umask, and from the setgid bit and the default access control list of the parent.
+    """
+    with temporary_name("example") as name:
+        folder = path.with_name(name)
+        file = folder / "file"
+        folder.mkdir()
+        file.touch()
         for entry in (path, *path.rglob("*")):
-            with suppress(OSError):  # the user is no member of that group
-                os.chown(entry, -1, status.st_gid, follow_symlinks=False)
+            if not entry.is_symlink():
+                copy_permissions(folder if entry.is_dir() else file, entry)
+        shutil.rmtree(folder)
 
 
 def hide_like(output: Path, work: Path) -> None:

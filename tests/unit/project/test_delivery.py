@@ -4,6 +4,7 @@ import errno
 import os
 import random
 import shutil
+import struct
 from pathlib import Path
 
 import direct_project
@@ -298,6 +299,35 @@ def test_exports_get_the_group_of_a_setgid_folder():
     assert {(folder / name).stat().st_gid for name in FILES} == {group}
 
 
+def access_list(reader):
+    """Return a POSIX access control list in the form that Linux stores, which lets one more user read."""
+    entries = [(1, 7, -1), (2, 5, reader), (4, 0, -1), (16, 5, -1), (32, 0, -1)]
+    return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+
+
+@pytest.mark.parametrize("format", ["tiff", "ome-zarr"])
+def test_exports_have_the_readers_that_their_present_folder_gives_to_new_files(format):
+    def permissions(file):
+        return file.stat().st_mode, [os.getxattr(file, name) for name in os.listxattr(file)]
+
+    (EXPORTED / "meier").mkdir(parents=True)
+    os.setxattr(EXPORTED / "meier", "system.posix_acl_default", access_list(reader=4321))
+    for group in ("meier", "rossi"):
+        hand_over(in_group(group, format))
+        (new := EXPORTED / group / "letter.txt").touch()
+        assert all(permissions(EXPORTED / group / name) == permissions(new) for name in contents(new.parent))
+
+
+def test_protected_folder_keeps_the_pages_of_an_earlier_release(monkeypatch):
+    hand_over(in_group("meier", notes={"order": "7"}))
+    layout.delivery_record(RESULTS).unlink()
+    before = contents(EXPORTED / "meier")
+    access = os.access
+    monkeypatch.setattr(os, "access", lambda path, *mode: Path(path).name != "meier" and access(path, *mode))
+    assert not hand_over(in_group("meier")) and contents(EXPORTED / "meier") == before
+    assert "write-protected" in hand_over(in_group("meier", "mrc"))[0]
+
+
 def test_export_of_an_earlier_release_is_taken_over_untouched():
     deliver(in_group("meier")).write(MARKER)
     shutil.rmtree(layout.export_folder(RESULTS, "a", "m"))
@@ -389,6 +419,16 @@ def test_cleaning_keeps_what_users_have_added_or_could_not_make_again():
     direct_project.file_of(4).unlink()
     stores = cleaner_of(without_the_specimen()).stores()
     assert all(store.kept for store in stores) and "kB are no longer in" in format_cleaning_plan(stores)
+
+
+def test_cleaning_keeps_a_store_whose_metadata_are_damaged():
+    deliver(in_group("meier"))
+    metadata = RESTORED / "zarr.json"
+    metadata.unlink()  # its backup may be a hard link
+    metadata.write_text('{"attributes": {"my notes": ')
+    cleaner = cleaner_of(without_the_specimen())
+    for stores in (cleaner.stores(), cleaner.closed_orders()):
+        assert RESTORED in {store.path for store in stores if store.kept}
 
 
 def test_cleaning_tells_a_new_scan_under_an_old_name_from_a_file_that_was_only_touched():

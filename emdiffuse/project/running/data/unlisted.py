@@ -31,6 +31,10 @@ DATA_FOLDERS = (
 """The folders of the results that are named after datasets, and to which users may have added something."""
 MODEL_RULES = ("patches", "train", "import_weights", "short_jobs")
 """The rules whose records are not named after datasets."""
+PREFIX_PATTERN = re.compile(
+    rf"^(\.|{layout.RESTORED_PREFIX}|{layout.MEASURED_PREFIX}|{layout.UNCERTAINTY_PREFIX})"
+)
+"""What may precede the name of a dataset in that of a file."""
 
 
 def unlisted_results(config: Config, results: Path) -> list[Path]:
@@ -154,7 +158,7 @@ class ClosedOrders:
     def _named_after(self, names: Collection[str], folder: Path) -> Iterator[Path]:
         """Yield the entries of a folder whose names begin with one of some names, and with no longer one."""
         for path in sorted(folder.glob("*")):
-            name = re.sub(rf"^(\.|{layout.MEASURED_PREFIX}|{layout.UNCERTAINTY_PREFIX})", "", path.name)
+            name = PREFIX_PATTERN.sub("", path.name)
             texts = (path.name, name) if folder.name == "withdrawn" or path.name[0] == "." else (path.name,)
             starts = (text[: end.start()] for text in texts for end in re.finditer(r"-|\.(?!\d)|$", text))
             known = (
