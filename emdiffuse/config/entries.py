@@ -196,14 +196,6 @@ class Entries(Section):
         between = f"-between-{item.real_slices}" if item.real_slices else ""
         return f"{kind}-of-{self.truth(item)}{between}"
 
-    def restoration_with(self, dataset: str, baselines: str) -> Restoration:
-        """Return the first restoration that uses these baselines; all have the same input, truth and task."""
-        return next(
-            restoration
-            for restoration in self.restorations_of(dataset)
-            if self.baselines(restoration) == baselines
-        )
-
     def alignment(self, dataset: str) -> Alignment:
         """Return the alignment of a dataset; degraded data are aligned by construction, and only checked."""
         settings = self.datasets[dataset]

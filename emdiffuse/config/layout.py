@@ -114,11 +114,6 @@ def measured_name(dataset: str) -> str:
     return MEASURED_PREFIX + dataset
 
 
-def index_page(results: Path, group: str) -> Path:
-    """Return the page that lists the results of a group."""
-    return delivery_folder(results, group) / f"{INDEX_NAME}.html"
-
-
 def export_marker(results: Path, dataset: str, model: str) -> Path:
     """Return the marker file that records which result of a restoration was exported."""
     return plan(results, dataset, model).with_name("exported.done")

@@ -29,7 +29,6 @@ from emdiffuse.evaluation.metrics.spectral import (
     correlation_resolution,
     decorrelation_resolution,
     high_frequency_power,
-    high_frequency_power_ratio,
     ring_sums,
     spectrum,
 )
@@ -74,7 +73,6 @@ __all__ = [
     "fsim_features",
     "fsim_pool",
     "high_frequency_power",
-    "high_frequency_power_ratio",
     "ms_ssim",
     "nrmse",
     "phase_congruency",

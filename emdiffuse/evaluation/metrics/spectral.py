@@ -110,19 +110,6 @@ def _high_frequency_coefficients(
     )
 
 
-def high_frequency_power_ratio(image: Image, truth: Image) -> float:
-    """Return the spectral power above a quarter of the sampling frequency, divided by the truth's.
-
-    Returns
-    -------
-    float
-        Without unit: below 1 the image is smoother than the truth, above 1 it has more fine detail or noise.
-        The ratio does not tell where the detail is. NaN if the truth has none.
-    """
-    power = high_frequency_power(spectrum(truth), truth.shape)
-    return high_frequency_power(spectrum(image), image.shape) / power if power > 0 else float("nan")
-
-
 def ring_sums(transform: Spectrum, truth: Spectrum, shape: tuple[int, ...]) -> FloatArray:
     """Return the sums over rings from which resolutions are computed; they add up over planes or boxes.
 

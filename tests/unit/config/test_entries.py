@@ -84,7 +84,6 @@ def test_ground_truth_follows_from_the_dataset_and_the_task(restoration, baselin
     config = entries("third, model: gaps", restoration, check=True)
     item = config.restorations[1]
     assert (config.baselines(item), config.shown_stores(item)) == (baselines, stores)
-    assert config.restoration_with(item.dataset, baselines) is item
     assert config.is_checked(item) == baselines.endswith("None")
     assert not config.but(check=False).is_checked(item)
 

@@ -136,14 +136,14 @@ def test_fsim_depends_on_the_data_range_only_through_the_ratio(pair):
     assert scaled == pytest.approx(metrics.fsim(image, truth, 255), abs=1e-5)
 
 
-def test_high_frequency_ratio_of_sine_waves():
+def test_high_frequency_power_of_sine_waves():
     """Above a quarter of the sampling frequency a wave counts by its squared amplitude, below not at all."""
     y, x = np.mgrid[:64, :64]
     fast, slow = np.cos(2 * np.pi * 0.4 * x), 100 * np.cos(2 * np.pi * 0.1 * y)
-    assert metrics.high_frequency_power_ratio(0.5 * fast + slow, fast + slow) == pytest.approx(0.25, rel=1e-2)
-    assert metrics.high_frequency_power(metrics.spectrum(fast), fast.shape) == pytest.approx(0.5, rel=1e-2)
-    assert metrics.high_frequency_power_ratio(fast, 0.5 * fast) == pytest.approx(4)
-    assert math.isnan(metrics.high_frequency_power_ratio(fast, np.full((64, 64), 7)))
+    for image, power in ((fast, 0.5), (0.5 * fast + slow, 0.125)):
+        assert metrics.high_frequency_power(metrics.spectrum(image), image.shape) == pytest.approx(
+            power, 0.01
+        )
 
 
 def test_high_frequency_power_of_white_noise():
