@@ -511,12 +511,12 @@ class MainProcessListener(EventListener):
 
         # The user has accepted the loss of these raw files, so the later jobs need no check of their inputs.
         given_up = with_dependents(confirmed, needs)
-        forcing.require_remakable([job for job in forced if job.log not in given_up], run.config, run.folder)
+        forcing.require_remakable([job for job in forced if job.log not in given_up], self.agenda.jobs)
         for job in forced:
             if job.rule not in forcing.ALWAYS_RECOMPUTED:
                 self.agenda.receipt_of(job).unlink(missing_ok=True)
         with forward_messages(logger.warning):
-            for notice in forcing.discard_forced(forced, run.config, run.folder):
+            for notice in forcing.discard_forced(forced, self.agenda.jobs):
                 logger.warning(notice)
 
     def _start(self) -> None:

@@ -14,15 +14,14 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from emdiffuse.config import Config, layout
+from emdiffuse.config import layout
 from emdiffuse.config.sources import parse_source
 from emdiffuse.models.backups import backup_folder, discard_training
-from emdiffuse.project.completion import complete_config
 from emdiffuse.project.faults import known_fault
-from emdiffuse.project.jobs.listing import list_jobs
+from emdiffuse.project.jobs.job_list import JobList
+from emdiffuse.project.jobs.obstacles import StoreDependencies
 from emdiffuse.project.jobs.orders import keep_foreign_outputs
 from emdiffuse.project.rules import PARENT_RULES
-from emdiffuse.project.running.data.remaking import store_dependencies
 from emdiffuse.project.running.status.jobs import ScheduledJob, plan_path, with_dependents
 from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.running.written import discard_chunks
@@ -40,23 +39,23 @@ QUALITY_SUFFIX = ".quality.json"
 """Ending of the record of an alignment, which also holds its quality metrics."""
 
 
-def discard_forced(jobs: list[ScheduledJob], config: Config, folder: Path) -> list[str]:
-    """Discard the saved work of forced jobs, and the results that would not notice their new voxels.
+def discard_forced(forced: list[ScheduledJob], jobs: JobList) -> list[str]:
+    """Discard the saved work of the `forced` jobs, and the results that would not notice their new voxels.
 
-    `folder` is the folder of the run. Returns a notice for each alignment that had to be kept.
+    Returns a notice for each alignment that had to be kept.
     """
-    results = folder / layout.RESULTS
+    results = jobs.results
     records: list[Path] = []
-    for job in (*jobs, *_jobs_that_would_not_notice(jobs, config, folder)):
+    for job in (*forced, *_jobs_that_would_not_notice(forced, jobs)):
         if job.rule in ("restore", "stitch", "pyramid"):
             with suppress(EmdiffuseError):  # there is no plan yet
                 discard_chunks(read_plan(file_or_backup(plan_path(job.name, results))), job.rule)
         elif job.rule == "train":
-            discard_training(layout.model(folder, job.name))
+            discard_training(layout.model(jobs.run, job.name))
         elif job.rule == "import_weights":
-            shutil.rmtree(backup_folder(layout.model(folder, job.name)), ignore_errors=True)
+            shutil.rmtree(backup_folder(layout.model(jobs.run, job.name)), ignore_errors=True)
         elif job.rule not in ALWAYS_RECOMPUTED:
-            for work in job.work_folders(folder):
+            for work in job.work_folders(results.parent):
                 shutil.rmtree(work, ignore_errors=True)
             records += [Path(output) for output in job.outputs if output.endswith(".json")]
 
@@ -68,23 +67,22 @@ def discard_forced(jobs: list[ScheduledJob], config: Config, folder: Path) -> li
             remember_permissions(record)
         if not record.name.endswith(QUALITY_SUFFIX):
             discard_provenance(record)
-        elif notice := _discard_alignment(record, config, results):
+        elif notice := _discard_alignment(record, jobs):
             notices.append(notice)
     return notices
 
 
-def require_remakable(jobs: list[ScheduledJob], config: Config, folder: Path) -> None:
+def require_remakable(forced: list[ScheduledJob], jobs: JobList) -> None:
     """Raise `StoreError` if a forced job could not make its result again, because its inputs are lost.
 
     Call this before `discard_forced`, which would otherwise destroy the only copy of that result.
     """
-    results = folder / layout.RESULTS
-    remaking = store_dependencies(config, folder, must_be_identical=False)
-    for job in jobs:
+    remaking = StoreDependencies(jobs, must_be_identical=False)
+    for job in forced:
         # A rule that does only a part of the work, such as `align`, counts as the rule that finishes it.
         stage = PARENT_RULES.get(job.rule, job.rule)
-        if stage in ("restore", "stitch", "pyramid") or _replans_faulty_result(job, results):
-            output = layout.restored_store(results, job.wildcards["dataset"], job.wildcards["model"])
+        if stage in ("restore", "stitch", "pyramid") or _replans_faulty_result(job, jobs.results):
+            output = layout.restored_store(jobs.results, job.wildcards["dataset"], job.wildcards["model"])
         elif stage in MADE_FROM_STORES:
             output = Path(job.outputs[0]).parent
         else:
@@ -99,7 +97,7 @@ def _replans_faulty_result(job: ScheduledJob, results: Path) -> bool:
     return job.rule == "plan" and bool(known_fault(layout.restored_store(results, **job.wildcards)))
 
 
-def _discard_alignment(quality: Path, config: Config, results: Path) -> str | None:
+def _discard_alignment(quality: Path, jobs: JobList) -> str | None:
     """Delete the transforms of a dataset and the record `quality`, so that the dataset is aligned again.
 
     If a user has added labels to the aligned or restored volumes, new transforms could move the tissue under
@@ -109,44 +107,38 @@ def _discard_alignment(quality: Path, config: Config, results: Path) -> str | No
 
     dataset = quality.name.removesuffix(QUALITY_SUFFIX)
     transforms = SavedTransforms(quality)
-    if transforms.path.exists() and (labels := _first_addition(dataset, config, results)):
+    if transforms.path.exists() and (labels := _first_addition(dataset, jobs)):
         return f"{dataset}: its transforms are kept for {labels}; move that elsewhere to align it anew"
     transforms.discard()
     discard_provenance(quality)
     return None
 
 
-def _first_addition(dataset: str, config: Config, results: Path) -> Path | None:
+def _first_addition(dataset: str, jobs: JobList) -> Path | None:
     """Return the first file or array that a user has added to a dataset's aligned or restored volumes."""
-    restored = [
-        layout.restored_store(results, dataset, item.label) for item in config.restorations_of(dataset)
-    ]
-    stores = [layout.registered_store(results, dataset), *restored]
+    labels = (item.label for item in jobs.project.restorations_of(dataset))
+    restored = (layout.restored_store(jobs.results, dataset, label) for label in labels)
+    stores = [layout.registered_store(jobs.results, dataset), *restored]
     return next((addition for store in stores for addition in Manifest(store).additions), None)
 
 
-def _jobs_that_would_not_notice(
-    forced: list[ScheduledJob], config: Config, folder: Path
-) -> Iterator[ScheduledJob]:
+def _jobs_that_would_not_notice(forced: list[ScheduledJob], jobs: JobList) -> Iterator[ScheduledJob]:
     """Yield the jobs that rest on a forced restoration or download, whose hash stays the same."""
     changed = set()  # the IDs of jobs
     for each in forced:
-        if each.rule == "restore" or _replans_faulty_result(each, folder / layout.RESULTS):
+        if each.rule == "restore" or _replans_faulty_result(each, jobs.results):
             changed.add(f"pyramid/{each.name}")
         elif each.rule in ("acquire", "convert"):
-            source = parse_source(config.datasets[each.name].source or "")
+            source = parse_source(jobs.project.datasets[each.name].source or "")
             changed |= {f"acquire/{each.name}"} if source.remote else set()
-    if not changed:
-        return
-    listed = list_jobs(complete_config(config, folder=folder), folder)
-    for name in with_dependents(changed, {name: job.needs for name, job in listed.items()}):
-        job = listed[name]
+    for name in with_dependents(changed, {name: job.needs for name, job in jobs.items()}):
+        job = jobs[name]
         rule = "restore" if job.rule == "pyramid" else job.rule
         yield ScheduledJob(rule, dict(job.wildcards), [str(file) for file in job.results], log="")
         if job.rule == "register":  # results that the configuration has dropped may be listed again
             dataset = job.wildcards["dataset"]
-            for plan in layout.plan(listed.results, dataset, "any").parents[1].glob("*/plan.json"):
+            for plan in layout.plan(jobs.results, dataset, "any").parents[1].glob("*/plan.json"):
                 names = {"dataset": dataset, "model": plan.parent.name}
-                check = layout.check(listed.results, dataset, plan.parent.name)
+                check = layout.check(jobs.results, dataset, plan.parent.name)
                 yield ScheduledJob("restore", names, [], log="")
                 yield ScheduledJob("check", names, [str(check)], log="")

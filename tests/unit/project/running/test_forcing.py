@@ -9,6 +9,7 @@ from every_rule import RESTORED, configured, job, model, output, registered
 from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.models.backups import backup_folder
+from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.running.forcing import discard_forced, require_remakable
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
 from emdiffuse.restoration.plans.plan import read_plan
@@ -34,7 +35,7 @@ def discarded(*forced, remote=None):
     if remote:
         dataset = config.datasets[remote].but(source="https://example.invalid/a.zarr")
         config = config.but(datasets=config.datasets | {remote: dataset})
-    assert discard_forced([job(name) for name in forced], config, Path()) == []
+    assert discard_forced([job(name) for name in forced], list_jobs(config, Path())) == []
     lost = {name for name in JOBS if not all(Path(file).exists() for file in job(name).outputs)}
     return lost | {
         f"pyramid {name}" for name in RESTORED if layout.successor(output(f"pyramid {name}").parent).exists()
@@ -124,7 +125,7 @@ def test_additions_keep_only_the_transforms_of_their_own_dataset(store):
     transforms = [SavedTransforms(layout.alignment_quality(RESULTS, name)).path for name in ("a", "iso")]
     for file in transforms:
         file.touch()
-    notices = discard_forced([job("align a"), job("register a"), job("register iso")], configured(), Path())
+    notices = discard_forced([job("align a"), job("register a"), job("register iso")], list_jobs(configured(), Path()))
     assert [notice.partition(";")[0] for notice in notices] == [
         f"a: its transforms are kept for {store / 'points.csv'}"
     ]
@@ -139,10 +140,10 @@ def test_forcing_is_refused_for_every_store_whose_raw_data_are_gone():
             (RESULTS / folder / f"{name}.ome.zarr/zarr.json").unlink()
     output("patches own").unlink()
     Path("iso.tif").write_bytes(Path("iso.tif").read_bytes() + b"changed, but whole")
-    require_remakable([job(name) for name in refused], config, Path())
+    require_remakable([job(name) for name in refused], list_jobs(config, Path()))
 
     Path("iso.tif").unlink()
-    require_remakable([job("evaluate thin/m"), job("restore a/n")], config, Path())
+    require_remakable([job("evaluate thin/m"), job("restore a/n")], list_jobs(config, Path()))
     for name in refused:
         with pytest.raises(StoreError, match="cannot be made again"):
-            require_remakable([job("report"), job(name)], config, Path())
+            require_remakable([job("report"), job(name)], list_jobs(config, Path()))

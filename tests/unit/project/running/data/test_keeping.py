@@ -573,7 +573,7 @@ def test_nothing_relies_on_a_last_copy_with_a_changed_byte():
     assert re.match(r"a shard is lost, and it cannot .*03\.tif is gone", str(with_possible_remedy(error)))
     for rule in ("register", "restore", "stitch", "pyramid"):
         with pytest.raises(StoreError, match="cannot be made again"):
-            require_remakable(jobs_of(rule), configured(), Path())
+            require_remakable(jobs_of(rule), list_jobs(configured(), Path()))
 
 
 CHANGELOG = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
@@ -584,7 +584,7 @@ def test_remedy_of_the_changelog_brings_a_corrected_conversion_into_the_result(r
     for store in (ACQUIRED, REGISTERED, RESTORED / "restored"):
         array = Array(store / "0")
         array[:, :, :] = 255 - array[:, :, :]  # a fault that the provenance does not show
-    discard_forced(jobs_of(*rules.split()), configured(), Path())
+    discard_forced(jobs_of(*rules.split()), list_jobs(configured(), Path()))
     run()
     np.testing.assert_array_equal(measured_slices(), list(map(scan, SLICES)))
 
@@ -597,7 +597,7 @@ def test_forced_alignment_keeps_the_transforms_under_labels(has_labels):
     assert kept()[REGISTERED] is None
     if has_labels:
         add_labels()
-    notices = discard_forced(jobs_of("register"), configured(), Path())
+    notices = discard_forced(jobs_of("register"), list_jobs(configured(), Path()))
     assert saved.path.exists() == bool(notices) == has_labels
     assert not (REGISTERED / "zarr.json").exists()
 
@@ -669,7 +669,7 @@ def test_hash_of_an_aligned_store_follows_its_transforms(is_from_earlier_version
     shutil.rmtree(REGISTERED)
     assert hash_with_shift(6) == first  # the saved transforms are applied
     for pixels in (3, 6):
-        discard_forced(jobs_of("register"), configured(**keys), Path())
+        discard_forced(jobs_of("register"), list_jobs(configured(**keys), Path()))
         assert (hash_with_shift(pixels) == first) == (pixels == 3)
 
 
