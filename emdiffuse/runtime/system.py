@@ -33,21 +33,6 @@ def as_posix(path: str) -> str:
     return path.replace(os.sep, "/")
 
 
-def user_groups() -> frozenset[str] | None:
-    """Return the names of the user's Unix groups; None on Windows, and for root, whom no group restricts."""
-    if sys.platform == "win32" or os.getuid() == 0:
-        return None
-    import grp
-
-    names = set()
-    for number in {os.getgid(), *os.getgroups()}:
-        try:
-            names.add(grp.getgrgid(number).gr_name)
-        except KeyError:
-            names.add(str(number))
-    return frozenset(names)
-
-
 def c_function(name: str) -> Any:
     """Return a function of the Unix C library, or None if this system lacks it."""
     return None if WINDOWS else getattr(ctypes.CDLL(None, use_errno=True), name, None)

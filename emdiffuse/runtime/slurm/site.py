@@ -15,7 +15,6 @@ from typing import NamedTuple
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.slurm.commands import parse_count, parse_names
 from emdiffuse.runtime.slurm.requests import JobRequest
-from emdiffuse.runtime.system import user_groups
 
 SINFO_FORMAT = "%P|%l|%G|%c|%m"
 """Columns of sinfo: partition, time limit, generic resources (GPUs), cores and memory."""
@@ -51,13 +50,17 @@ class Node(NamedTuple):
 
 @dataclass(frozen=True)
 class Partition:
-    """A partition with its time limit in `minutes`, if any, and the `record` that scontrol shows."""
+    """A partition with its time limit in `minutes`, if any, and the `record` that scontrol shows.
+
+    It `is_closed` if it is only for other Unix groups, which is why sinfo does not show it by default.
+    """
 
     name: str
     is_default: bool
     minutes: int | None
     nodes: tuple[Node, ...] = ()
     record: Mapping[str, str] = field(default_factory=dict)
+    is_closed: bool = False
 
     @property
     def has_gpus(self) -> bool:
@@ -74,6 +77,11 @@ class Partition:
         """Whether each job gets whole nodes. SLURM reports that under `Exclusive` from version 26.05."""
         is_listed = self.record.get("Exclusive") in ("NODE", "TOPO")
         return is_listed or self.record.get("OverSubscribe") == "EXCLUSIVE"
+
+    def lists(self, kind: str, name: str) -> bool:
+        """Return whether it admits a name among its "Accounts" or "Qos"; True if the name is unknown."""
+        allowed = self.names(f"Allow{kind}")
+        return not name or (name in allowed if allowed else name not in self.names(f"Deny{kind}"))
 
     def names(self, key: str) -> set[str]:
         """Return the comma-separated names in a field of its record."""
@@ -126,20 +134,12 @@ class Site:
         if self.settings.get("EnforcePartLimits", "NO") != "NO":
             return True
         account = self.account_of(request)
-        own = {
-            "Accounts": {account.name},
-            "Qos": {request.qos or account.qualities[0]},
-            "Groups": user_groups(),
-        }
-
-        def is_listed(partition: Partition, kind: str) -> bool:
-            allowed = partition.names(f"Allow{kind}")
-            if not (names := set(own[kind] or ()) - {""}):
-                return True
-            return bool(names & allowed) if allowed else names.isdisjoint(partition.names(f"Deny{kind}"))
-
+        qos = request.qos or account.qualities[0]
         partitions = self.partitions_of(request)
-        return not partitions or any(all(is_listed(each, kind) for kind in own) for each in partitions)
+        return not partitions or any(
+            each.lists("Accounts", account.name) and each.lists("Qos", qos) and not each.is_closed
+            for each in partitions
+        )
 
     def limit(self, request: JobRequest, key: str) -> int | None:
         """Return the stated limit on a field of a request, the tightest among its partitions."""
@@ -180,10 +180,12 @@ def query_site(cluster: str = "") -> Site:
     partitions = parse_partitions(query("sinfo", "--all", "--noheader", "--exact", "-o", SINFO_FORMAT))
     if not partitions:
         return Site()
+    shown = parse_partitions(query("sinfo", "--noheader", "-o", SINFO_FORMAT)) or partitions
     records = query("scontrol", "--all", "--oneliner", "show", "partition")
     for record in map(commands.parse_record, records.splitlines()):
         if (name := record.get("PartitionName", "")) in partitions:
-            partitions[name] = replace(partitions[name], record=record)
+            is_closed = name not in shown and record.get("Hidden") != "YES"
+            partitions[name] = replace(partitions[name], record=record, is_closed=is_closed)
     settings = commands.parse_settings(query("scontrol", "show", "config"))
     enforced = settings.get("AccountingStorageEnforce", "")
     if "associations" not in enforced:  # sacctmgr might wait for a database

@@ -1,27 +1,16 @@
 """What the package asks of the operating system, with made-up answers."""
 
 import errno
-import grp
 import io
 import os
 import subprocess
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
 from emdiffuse.runtime import machine, system, threads
-
-
-@pytest.mark.parametrize(("user", "groups"), [(0, None), (1, {"lab", "8"})])
-def test_groups_are_named_or_numbered_except_for_root(user, groups, monkeypatch):
-    monkeypatch.setattr(
-        system, "os", SimpleNamespace(getuid=lambda: user, getgid=lambda: 7, getgroups=lambda: [8])
-    )
-    monkeypatch.setattr(grp, "getgrgid", {7: SimpleNamespace(gr_name="lab")}.__getitem__)
-    assert system.user_groups() == groups
 
 
 def test_exchange_fails_quietly_only_where_it_is_unsupported(monkeypatch):

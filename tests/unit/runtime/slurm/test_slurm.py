@@ -66,7 +66,6 @@ def table(columns, rows):
 @pytest.fixture
 def university(monkeypatch):
     """A function that simulates a cluster with accounting, and returns its chooser."""
-    monkeypatch.setattr(site, "user_groups", lambda: frozenset(["users"]))
 
     def simulate(version="22.05", qualities=QUALITIES, associations=ASSOCIATIONS, sbatch="", checks="NO"):
         listed, records = "CLUSTER: hpc\n", ""
@@ -76,7 +75,8 @@ def university(monkeypatch):
             records += RECORDS[version].format(name=name, access=access, qos=qos) + "\n"
         answers = {
             "sbatch": sbatch,
-            "sinfo": listed,
+            "sinfo --all": listed,
+            "sinfo": re.sub("staff.*", "", listed),
             "show partition": records,
             "show config": "Configuration data as of 2026-01-01T00:00:00\n"
             "AccountingStorageEnforce = associations,limits,qos,safe\n"
