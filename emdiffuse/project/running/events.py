@@ -19,6 +19,7 @@ import time
 import warnings
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -96,6 +97,8 @@ STOP_MESSAGES = ("Terminating processes on user request", "Will exit after finis
 """How Snakemake's messages after Ctrl-C and after SIGTERM begin."""
 BATCH_POLL_SECONDS = 2.0
 """Time between two looks at the markers of the running batches."""
+LOOKS_PER_MESSAGE_POLL = 10
+"""How many of these looks pass until the messages of all cluster jobs are read again."""
 
 FIRST_QUERY_SECONDS = 20
 """Time before a job first asks SLURM for its time limit, so that short jobs do not load the controller."""
@@ -208,7 +211,7 @@ class MainProcessListener(EventListener):
         self._members: dict[int, list[ScheduledJob]] = {}  # of each job of our rules, by Snakemake's number
         self._running: set[int] = set()  # the numbers of the batches that were submitted
         self._has_ended = threading.Event()
-        self._watcher = threading.Thread(target=self._watch_batches, daemon=True)
+        self._watcher = threading.Thread(target=self._watch_jobs, daemon=True)
         self._submitted: set[ScheduledJob] = set()
         self._refusals: dict[ScheduledJob, str] = {}  # the error of each conversion that lacks its raw data
         self._raw_files: dict[ScheduledJob, RawFiles | None] = {}  # as they were when a conversion began
@@ -324,8 +327,8 @@ class MainProcessListener(EventListener):
             self._raw_files |= {job: self._converted_files(job.name) for job in jobs if job.rule == "acquire"}
         if any(job.group for job in jobs):
             self._running.add(record.jobid)
-            if self._watcher.ident is None:
-                self._watcher.start()
+        if jobs and self._watcher.ident is None:
+            self._watcher.start()
 
     def job_finished(self, record: Any) -> None:
         """Record the outcome of a job, or of the members of a batch."""
@@ -347,12 +350,16 @@ class MainProcessListener(EventListener):
         )
         self.run.record.update(others, state="waiting")
 
-    def _watch_batches(self) -> None:
+    def _watch_jobs(self) -> None:
         assert self.lock is not None
-        while not self._has_ended.wait(BATCH_POLL_SECONDS):
+        for look in count(1):
+            if self._has_ended.wait(BATCH_POLL_SECONDS):
+                return
             with self.lock:  # which Snakemake's events hold too
                 for number in self._running:
                     self._read_outcomes(number)
+                if look % LOOKS_PER_MESSAGE_POLL == 0:
+                    self._messages.repeat()
 
     def _read_outcomes(self, number: int) -> None:
         """Record what the markers say about a job, or about the members of a batch that have ended."""
@@ -373,7 +380,7 @@ class MainProcessListener(EventListener):
         super().close()
         self._has_ended.set()
         self._queue.end()
-        self._messages.end()
+        self._messages.repeat()
         if not self._has_begun:
             return
         self._has_begun = False

@@ -87,7 +87,7 @@ def test_run_repeats_once_what_the_jobs_that_go_on_warn_of(driver, tmp_path, mon
             setup_logging(tmp_path / f"{worker}.log")
             assert devices.resolve_device("auto") == "cpu"
         devices._warned.clear()
-    warnings.end()
+    warnings.repeat()
     assert len(said) == 1 and all(word in said[0] for word in ("restore", "A100", "535.104.05", "cu126"))
     job.remove_log()
     assert not job.messages()

@@ -92,7 +92,7 @@ def test_messages_of_cluster_jobs_are_repeated_once_by_the_end_of_the_run(monkey
             logger.warning("a doubt \udcff", extra=REPEAT_IN_WORKFLOW_LOG)
     with messages_file(Path("1.log")).open("a") as file:
         file.write('[20, "being writ')
-    watcher.end()
+    watcher.repeat()
     assert said == ["the steps are\n  1. align", "warning: rule convert: a doubt \\udcff"]
 
 
