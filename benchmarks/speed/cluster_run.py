@@ -84,6 +84,7 @@ def create_project(folder: Path, linear: bool) -> Path:
     for path, old, new in (
         (file, "# sampler: {uncertainty", "sampler: {uncertainty"),
         (profile, "# gpu: 0", "gpu: 0"),  # those of the test cluster are only names
+        (profile, "# resources:\n#   group_minutes: 60", "resources:\n  group_minutes: 0"),
     ):
         path.write_text(path.read_text(encoding="utf-8").replace(old, new), encoding="utf-8")
     if linear:
@@ -104,7 +105,7 @@ def run_workflow(project: Path) -> tuple[Monitor, int]:
     """Run a project, and kill a node on the way; return the measurements and the peak disk use."""
     monitor, disk, log = Monitor(project), 0, project.parent / "snakemake.log"
     lost, back = None, None
-    command = ["snakemake", "--profile", "profiles/slurm", "--resources", "group_minutes=0"]
+    command = ["snakemake", "--profile", "profiles/slurm"]
     with log.open("wb") as file, subprocess.Popen(command, cwd=project, stdout=file, stderr=file) as workflow:
         while workflow.poll() is None:
             monitor.sample()

@@ -74,8 +74,11 @@ TRAINING_COST = 3
 """Time of a training step per pixel, relative to one evaluation of the network."""
 DETAIL_TRAINING_COST = 9
 """The same for a network with `detail_channels`, whose evaluation is cheaper."""
-COMPARISON_SECONDS = 150
-"""Time to compare a fine-tuned model with its start."""
+COMPARISON_COST = 10
+"""Time to compare a fine-tuned model with its start, relative to one evaluation of all its training data."""
+MAX_COMPARISON_SECONDS = 150
+BATCHED_START_COST = 0.2
+"""Time to start a job in a batch, relative to one that has a process of its own."""
 PROBE_SECONDS = 0.0085
 """Time of the probe with which `speed` times a core."""
 COMPRESSION = 0.84

@@ -10,7 +10,7 @@ class RuleProfile(NamedTuple):
     * part_of: for a rule that does only a part of a stage, the rule that finishes this stage.
     * minutes: least time that an ungrouped job requests; otherwise see `estimation.workload`.
     * megabytes: memory that each process requests, unless a plan states it.
-    * is_threaded: whether the threads of a job share its work, so that more of them shorten it.
+    * is_threaded: whether the threads of a job share its work; otherwise it gets only one.
     """
 
     start: float = 5
@@ -40,7 +40,7 @@ RULES = {
     "stitch": RuleProfile(),
     "pyramid": RuleProfile(),
     "export_result": RuleProfile(is_threaded=True),
-    "check": RuleProfile(start=10),
+    "check": RuleProfile(start=10, is_threaded=True),
     "baselines": RuleProfile(is_threaded=True),
     "evaluate": RuleProfile(is_threaded=True),
     "report": RuleProfile(minutes=60),

@@ -92,7 +92,7 @@ def test_dry_run_explains_what_slurm_refuses(start, log, options, advice):
         ("--default-resources slurm_partition=owner", "open to you: set `slurm_partition` to cpu, "),
         (
             "--set-resources acquire:slurm_partition=gpu acquire:runtime=300",
-            "exceeds the limit of 240 minutes",
+            "set `runtime` to at most 240",
         ),
     ],
 )

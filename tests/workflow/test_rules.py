@@ -55,9 +55,7 @@ def test_every_rule_is_listed_and_declares_its_resources():
     rules = [(name, body) for name, body in rules if name not in AUXILIARY_RULES]
     assert {name for name, _ in rules} == set(RULES)
     for name, body in rules:
-        assert re.search(rf'(?m)^    threads: (\d+|.*(threads_of|worker_threads|renamed)\("{name}")', body), (
-            name
-        )
+        assert re.search(rf'(?m)^    threads: (\d+|.*(threads_of|renamed)\("{name}")', body), name
         assert "emdiffuse --log {log:q} --job {output:q} --threads {threads} " in body, name
         assert f'**requests("{name}"' in body and "IN_CLUSTER_JOB" in body, name
 

@@ -20,7 +20,7 @@ rule convert:
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: worker_threads("convert", 2)
+    threads: threads_of("convert")
     resources:
         **requests("convert"),
     params:

@@ -122,11 +122,6 @@ def threads_of(rule):
     return lambda wildcards: SCHEDULING.workload.threads(rule, dict(wildcards.items()))
 
 
-def worker_threads(rule, usual):
-    """Return the threads of a worker: the `usual` number, or the cores of a node that it gets to itself."""
-    return lambda wildcards: SCHEDULING.workload.node_cores.get(rule, usual)
-
-
 def launch_options(wildcards, resources, threads):
     """Return where a training runs."""
     if resources.launcher == "local":

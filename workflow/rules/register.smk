@@ -20,7 +20,7 @@ rule motion:
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: worker_threads("motion", 2)
+    threads: threads_of("motion")
     resources:
         **requests("motion"),
     params:

@@ -1,43 +1,53 @@
-"""Read from a project's Snakemake profile how many cores and GPUs its run will have."""
+"""How many jobs, cores and GPUs a run has, by its Snakemake profile and its cluster."""
 
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import yaml
 
-from emdiffuse.costs import work
-from emdiffuse.project.estimation import workload
-from emdiffuse.project.rules import GPU_RULES
-from emdiffuse.project.running.cluster.sbatch import request_of_rule, worker_cores
+from emdiffuse.costs.work import MAX_GPU_THREADS, cores_per_gpu
+from emdiffuse.project.estimation.workload import DEFAULT_CORES, DEFAULT_LIMITS, MAX_HELPERS
+from emdiffuse.project.rules import GPU_RULES, WORKER_RULES
+from emdiffuse.project.running.cluster.sbatch import request_of_rule
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.slurm.choice import Chooser
+from emdiffuse.runtime.slurm.requests import JobRequest
 from emdiffuse.runtime.slurm.site import query_site
 
 SITE_KEYS = {"slurm_partition", "slurm_account"}
 """The resources which show that a profile has been set up for a cluster."""
 
 
-@dataclass(frozen=True)
-class Capacity:
-    """What a run may use at a time.
-
-    * jobs: the number of jobs.
-    * workers: the number of workers that restore; `is_set` if `set-scatter` states it.
-    * cores: those of each worker.
-    * gpu_rules: the rules whose jobs have a GPU.
-    * profile: the folder of the profile that all this comes from.
-    """
+class Capacity(NamedTuple):
+    """The `jobs` that run at a time, whether training has a GPU, and the `fields` of a `Workload`."""
 
     jobs: int
-    workers: int
-    cores: int = 1
-    on_cluster: bool = False
-    gpu_rules: tuple[str, ...] = ()
-    is_set: bool = False
-    profile: Path | None = None
+    trains_on_gpu: bool
+    fields: dict[str, Any]
+
+
+def fields_of_cluster(
+    place: Callable[[str], tuple[Chooser, JobRequest]], threads: Mapping[str, int], jobs: int
+) -> dict[str, Any]:
+    """Return the fields of a `Workload` on a cluster, given the `threads` and `jobs` of a profile.
+
+    `place` returns what asks the cluster of a rule, and the request of its jobs.
+    """
+    cores = dict(threads)
+    for rule in (rule for rule in WORKER_RULES if rule not in threads):
+        chooser, request = place(rule)
+        if rule == "restore" and request.gpus:
+            cores[rule] = min(chooser.cores(request) or DEFAULT_CORES, MAX_GPU_THREADS)
+        elif chooser.site.gives_whole_nodes(request):
+            cores[rule] = chooser.cores(request) or DEFAULT_CORES
+    chooser, request = place("restore")
+    allowed = chooser.site.concurrent_jobs(replace(request, cpus=cores.get("restore", DEFAULT_CORES)))
+    gpu_cores = cores["restore"] if request.gpus else 0
+    return {"cores": cores, "gpu_cores": gpu_cores, "max_jobs": min(jobs, allowed or jobs)}
 
 
 def usual_profile(folder: Path) -> Path:
@@ -55,37 +65,30 @@ def usual_profile(folder: Path) -> Path:
 def read_capacity(profile: Path, has_gpu: bool = False) -> Capacity:
     """Return the capacity that a profile gives to a run; `has_gpu` says if this machine computes on one."""
     options = _read_profile(profile)
-    workers = _count(_section(options, "set-scatter").get("restore"))
+    defaults = _section(options, "default-resources")
+    limits = DEFAULT_LIMITS | _counts(_section(options, "set-scatter"))
+    batches = _counts(defaults | _section(options, "resources")).get("group_minutes") != 0
+    threads = _counts(_section(options, "set-threads"))
+    fields = {"limits": limits, "batches": batches, "cores": threads}
     if options.get("executor") in (None, "local"):
-        cores = _count(options.get("cores")) or machine.available_cores()
+        cores = _counts(options).get("cores") or machine.available_cores()
         gpus = max(len(machine.gpu_names()), 1) if has_gpu else 0
-        at_once = min(workers or cores, gpus or cores)
-        capacity = Capacity(cores, at_once, is_set=at_once == workers, profile=profile if options else None)
-        return (
-            replace(capacity, cores=work.cores_per_gpu(cores, gpus), gpu_rules=GPU_RULES)
-            if gpus
-            else capacity
-        )
+        limits |= {rule: limits[rule] or cores for rule in ("restore", "stitch")}
+        fields |= {"on_cluster": False, "max_jobs": gpus or cores}
+        return Capacity(cores, has_gpu, fields | {"gpu_cores": gpus and cores_per_gpu(cores, gpus)})
 
-    # On a cluster, the site says whether its partitions have GPUs, and how many jobs they hold.
     chooser = Chooser(query_site())
     settings = {key.removeprefix("slurm-").replace("-", "_"): value for key, value in options.items()}
-    defaults = _section(options, "default-resources")
-    requests = {
-        rule: request_of_rule(chooser, rule, defaults, _own_resources(options, rule), settings)
-        for rule in (*GPU_RULES, "convert")
-    }
-    gpu_rules = tuple(rule for rule in GPU_RULES if requests[rule].gpus)
-    cores = _count(_section(options, "set-threads").get("restore")) or worker_cores(
-        chooser, requests["restore"]
-    )
-    most = _count(options.get("jobs")) or workload.MAX_HELPERS
-    jobs, allowed = (
-        min(chooser.site.concurrent_jobs(replace(requests[rule], cpus=cpus)) or most, most)
-        for rule, cpus in (("convert", workload.DEFAULT_CORES), ("restore", cores))
-    )
-    at_once = min(workers or (workload.MAX_GPU_WORKERS if "restore" in gpu_rules else most), allowed)
-    return Capacity(jobs, at_once, cores, True, gpu_rules, at_once == workers, profile)
+
+    @cache
+    def place(rule: str) -> tuple[Chooser, JobRequest]:
+        return chooser, request_of_rule(chooser, rule, defaults, _own_resources(options, rule), settings)
+
+    jobs = _counts(options).get("jobs") or MAX_HELPERS
+    fields |= fields_of_cluster(place, threads, jobs)
+    (_, converting), (_, training) = place("convert"), place("train")
+    allowed = chooser.site.concurrent_jobs(replace(converting, cpus=DEFAULT_CORES))
+    return Capacity(min(jobs, allowed or jobs), bool(training.gpus), fields)
 
 
 def _read_profile(profile: Path) -> dict[str, Any]:
@@ -114,6 +117,6 @@ def _own_resources(options: Mapping[str, Any], rule: str) -> dict[str, Any]:
     return listed | _section(given, rule)
 
 
-def _count(value: object) -> int:
-    """Return a number of a profile; 0 if it is absent, or a word such as ``all``."""
-    return int(str(value)) if str(value).isdecimal() else 0
+def _counts(values: Mapping[str, Any]) -> dict[str, int]:
+    """Return the whole numbers among some values, without expressions and words such as ``all``."""
+    return {key: int(value) for key, value in values.items() if str(value).isdecimal()}

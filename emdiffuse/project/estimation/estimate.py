@@ -90,24 +90,15 @@ class Estimate:
             self.extents = {name: _dataset_extent(self.config, name, stores) for name in self.config.datasets}
         self.grids = {item.key: self._grid(item) for item in self.config.restorations}
 
-        capacity = read_capacity(usual_profile(folder), speed.has_gpu)
-        self.capacity = (
-            replace(capacity, jobs=workers, workers=workers, is_set=False) if workers else capacity
-        )
+        self.profile = usual_profile(folder)
+        self.jobs, self.trains_on_gpu, fields = read_capacity(self.profile, speed.has_gpu)
+        if workers:
+            self.jobs = fields["max_jobs"] = workers
+            fields["limits"] |= {"restore": workers, "stitch": workers}
         sizes = {name: WorkSize(each.shape[0], prod(each.shape)) for name, each in self.extents.items()}
-        limits = {
-            "restore": self.capacity.workers,
-            "stitch": 0 if capacity.on_cluster else self.capacity.jobs,
-        }
-        self.workload = workload.Workload(
-            self.config.datasets,
-            limits=workload.DEFAULT_LIMITS | limits,
-            gpu_cores=capacity.cores if "restore" in capacity.gpu_rules else 0,
-            on_cluster=capacity.on_cluster,
-            set_threads={"restore": capacity.cores},
-            speed=speed,
-            **workload.count_work(self.config, folder, sizes),
-        )
+        fields |= workload.count_work(self.config, folder, sizes)
+        self.workload = workload.Workload(self.config.datasets, speed=speed, **fields)
+        self.workers = min(self.workload.limit("restore"), self.workload.max_jobs)
 
     def stages(self) -> dict[str, StageCost]:
         """Return the cost of each stage that has work, in the order of the pipeline."""
@@ -117,9 +108,9 @@ class Estimate:
         stages = {}
         for rule in filter(costs.__contains__, RULES):
             total = StageCost(*map(sum, zip(*costs[rule], strict=True)))
-            slots = self.capacity.workers if total.gpu or rule == "restore" else self.capacity.jobs
+            slots = self.workers if total.gpu or rule == "restore" else self.jobs
             # On one machine, the threads of a job take the cores of others.
-            occupied = total.wall if total.gpu or self.capacity.on_cluster else total.cpu
+            occupied = total.wall if total.gpu or self.workload.on_cluster else total.cpu
             stages[rule] = total._replace(wall=max(occupied / slots, *(job.wall for job in costs[rule])))
         return stages
 
@@ -142,7 +133,9 @@ class Estimate:
 
     def _jobs(self) -> Iterator[tuple[str, Mapping[str, str]]]:
         """Yield the rule and the wildcards of each job and of its workers."""
-        for job in list_jobs(self.config, self.folder).values():
+        jobs = list_jobs(self.config, self.folder).values()
+        needed = {name for job in jobs for name in job.needs}
+        for job in (job for job in jobs if job.rule != "split_pairs" or job.id in needed):
             for rule in job.parts:
                 for share in self.workload.shares(rule, job.wildcards):
                     yield rule, {**job.wildcards, "scatteritem": share or "1-of-1"}
@@ -151,16 +144,16 @@ class Estimate:
     def _cost(self, rule: str, wildcards: Mapping[str, str]) -> StageCost:
         work = self.workload
         if rule == "train":
-            return self._training_cost(wildcards["model"], work.speed, "train" in self.capacity.gpu_rules)
+            return self._training_cost(wildcards["model"], work.speed, self.trains_on_gpu)
         planned = workload.UNPLANNED
         if rule == "restore":
             plan = layout.plan(self.folder / layout.RESULTS, wildcards["dataset"], wildcards["model"])
             planned = workload.Planned.read(plan)
         seconds = work.seconds(rule, wildcards, planned)
-        stored = self._bytes(rule, wildcards) / int(wildcards.get("scatteritem", "1").rpartition("-")[2])
+        stored = self._bytes(rule, wildcards) / workload.worker_count(wildcards)
         if rule == "restore" and work.gpu_cores:
             return StageCost(seconds * work.gpu_cores, seconds, seconds, stored)
-        start = work.speed.host * RULES[rule].start
+        start = work.start_seconds(rule, wildcards)
         return StageCost(start + (seconds - start) * work.busy_threads(rule, wildcards), 0, seconds, stored)
 
     def _training_cost(self, name: str, speed: Speed, on_gpu: bool) -> StageCost:
@@ -174,10 +167,13 @@ class Estimate:
         if on_gpu:
             seconds = other + min(sum(training.rounds) * (speed.gpu * step + rates.GPU_STEP_SECONDS), limit)
             return StageCost(seconds, seconds, seconds, TYPICAL_BYTES["train"])
-        capacity = self.capacity
-        threads = workload.DEFAULT_CORES if capacity.on_cluster else min(capacity.jobs, TRAINING_THREADS)
+        work = self.workload
+        cores = work.cores.get("train", workload.DEFAULT_CORES) if work.on_cluster else self.jobs
+        threads = min(cores, TRAINING_THREADS)
         seconds = min(sum(training.rounds) * speed.network * step / threads, limit)
-        other += speed.host * rates.COMPARISON_SECONDS if training.init_from else 0
+        if training.init_from:
+            evaluation = work.size(f"/{name}").voxels * network_seconds(network)
+            other += speed.network * min(rates.COMPARISON_COST * evaluation, rates.MAX_COMPARISON_SECONDS)
         return StageCost(other + seconds * threads, 0, other + seconds, TYPICAL_BYTES["train"])
 
     def _bytes(self, rule: str, wildcards: Mapping[str, str]) -> float:

@@ -1,7 +1,7 @@
 """What `emdiffuse estimate` prints."""
 
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from math import prod
 from pathlib import Path
 
@@ -13,7 +13,6 @@ from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.restorations import DEFAULT_LABEL
 from emdiffuse.costs import rates
 from emdiffuse.evaluation.report.captions import model_name
-from emdiffuse.project.estimation.capacity import Capacity
 from emdiffuse.project.estimation.estimate import Estimate, StageCost
 from emdiffuse.project.running.status.progress import disk_use
 from emdiffuse.runtime import machine
@@ -25,34 +24,15 @@ def format_estimate(estimate: Estimate, stages: Mapping[str, StageCost], cards: 
     """Return an estimate as text; `cards` are other GPUs that the user has asked about."""
     config = estimate.config
     total = StageCost(*map(sum, zip(*stages.values(), strict=True)))
-    rows = [("stage", "CPU time", "GPU time", "wall time", "disk")]
-    for name, cost in (*stages.items(), ("total", total)):
-        times = (format_duration(seconds) if seconds else "-" for seconds in (cost.cpu, cost.gpu, cost.wall))
-        rows.append((name, *times, tqdm.format_sizeof(cost.bytes, "B") if cost.bytes else "-"))  # type: ignore[arg-type]
-
-    lines = [_describe_restoration(estimate, item) for item in config.restorations]
-    lines += [_describe_training(name, model) for name, model in config.models.items() if not model.weights]
-    lines += ["", *(f"{name:<15}" + "".join(f"{cell:>11}" for cell in cells) for name, *cells in rows), ""]
-    lines.append(_describe_total(total, estimate.capacity))
-    if config.restorations:
-        lines.append(_describe_workers(estimate))
-    if any(dataset.alignment.method == IF_NEEDED for dataset in config.datasets.values()):
-        lines.append("Slices that turn out to be aligned already do not need the stage `align`.")
-    if any(config.restoration_mask(item) for item in config.restorations):
-        lines.append("The tiles outside a mask are counted until the stage `plan` has run.")
-    if total.gpu and not estimate.workload.speed.has_gpu:
-        lines.append(
-            f"The GPU times are those of the {rates.GPU_NAME}; to time yours, run this command on it."
-        )
-    if config.restorations and not total.gpu and machine.has_native_bfloat16():
-        setting = "`precision: bfloat16` for `restore` under `set-resources` in the profile"
-        lines.append(f"With {setting}, {machine.BFLOAT16_GAIN_MESSAGE}.")
-    for card in cards:
-        if card.upper() == rates.GPU_NAME:
-            lines.append(f"{card}: {_format_hours(estimate.reference_gpu_seconds())} GPU hours")
-        else:
-            lines.append(f"{card}: unknown; run this command on a machine with this card to measure it")
-    return "\n".join(lines).lstrip()
+    subjects = [_describe_restoration(estimate, item) for item in config.restorations]
+    subjects += [
+        _describe_training(name, model) for name, model in config.models.items() if not model.weights
+    ]
+    table = [_format_row("stage", "CPU time", "GPU time", "wall time", "disk")]
+    table += [_format_cost(name, cost) for name, cost in (*stages.items(), ("total", total))]
+    remarks = [_describe_total(estimate, total), *_remarks(estimate, total)]
+    remarks += [_describe_card(estimate, card) for card in cards]
+    return "\n\n".join("\n".join(lines) for lines in (subjects, table, remarks) if lines)
 
 
 def disk_warning(stages: Mapping[str, StageCost], folder: Path) -> str | None:
@@ -69,9 +49,18 @@ def disk_warning(stages: Mapping[str, StageCost], folder: Path) -> str | None:
     )
 
 
-def _describe_total(total: StageCost, capacity: Capacity) -> str:
-    place = f"With {capacity.profile}" if capacity.profile else "On machines like this one"
-    queueing = " plus queueing" if capacity.on_cluster else ""
+def _format_row(name: str, *cells: str) -> str:
+    return f"{name:<15}" + "".join(f"{cell:>11}" for cell in cells)
+
+
+def _format_cost(name: str, cost: StageCost) -> str:
+    times = (format_duration(seconds) if seconds else "-" for seconds in (cost.cpu, cost.gpu, cost.wall))
+    return _format_row(name, *times, tqdm.format_sizeof(cost.bytes, "B") if cost.bytes else "-")
+
+
+def _describe_total(estimate: Estimate, total: StageCost) -> str:
+    place = f"With {estimate.profile}" if estimate.profile.exists() else "On machines like this one"
+    queueing = " plus queueing" if estimate.workload.on_cluster else ""
     gpu_hours = f"{_format_hours(total.gpu)} GPU hours, " if total.gpu else ""
     return (
         f"{place}, the run takes about {format_duration(total.wall)}{queueing}. It needs {gpu_hours}"
@@ -80,11 +69,27 @@ def _describe_total(total: StageCost, capacity: Capacity) -> str:
     )
 
 
-def _describe_workers(estimate: Estimate) -> str:
-    capacity = estimate.capacity
-    workers = plural(capacity.workers, "worker") + (" (`set-scatter`)" if capacity.is_set else "")
-    gpu = "a GPU and " if "restore" in capacity.gpu_rules else ""
-    return f"Restoring is shared by up to {workers}, each with {gpu}{plural(capacity.cores, 'core')}."
+def _remarks(estimate: Estimate, total: StageCost) -> Iterator[str]:
+    """Yield what an estimate assumes, and what would shorten the run."""
+    config, work = estimate.config, estimate.workload
+    if config.restorations:
+        equipment = ("a GPU and " if work.gpu_cores else "") + plural(work.threads("restore", {}), "core")
+        yield f"Restoring is shared by up to {plural(estimate.workers, 'worker')}, each with {equipment}."
+    if any(dataset.alignment.method == IF_NEEDED for dataset in config.datasets.values()):
+        yield "Slices that turn out to be aligned already do not need the stage `align`."
+    if any(config.restoration_mask(item) for item in config.restorations):
+        yield "The tiles outside a mask are counted until the stage `plan` has run."
+    if total.gpu and not work.speed.has_gpu:
+        yield f"The GPU times are those of the {rates.GPU_NAME}; to time yours, run this command on it."
+    if config.restorations and not total.gpu and machine.has_native_bfloat16():
+        setting = "`precision: bfloat16` for `restore` under `set-resources` in the profile"
+        yield f"With {setting}, {machine.BFLOAT16_GAIN_MESSAGE}."
+
+
+def _describe_card(estimate: Estimate, card: str) -> str:
+    if card.upper() == rates.GPU_NAME:
+        return f"{card}: {_format_hours(estimate.reference_gpu_seconds())} GPU hours"
+    return f"{card}: unknown; run this command on a machine with this card to measure it"
 
 
 def _format_hours(seconds: float) -> str:

@@ -19,14 +19,13 @@ from typing import Any, NamedTuple
 from emdiffuse.config import Config, Dataset, Model, Restoration, Sampler, Training, layout
 from emdiffuse.config.shipped import model_folder, name_or_successor
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.costs import work
+from emdiffuse.costs import rates, work
 from emdiffuse.costs.work import Speed, WorkSize
 from emdiffuse.decision.decision import DISTANT_FACTOR
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.specs import NativeSpec, NetworkSpec, UnetSpec
 from emdiffuse.project.completion import Project
-from emdiffuse.project.rules import RULES
-from emdiffuse.restoration.plans.footprint import DRIVER_MB, MAX_PROCESSES_PER_GPU
+from emdiffuse.project.rules import PARENT_RULES, RULES
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.journal import slices_per_task
@@ -66,19 +65,6 @@ MAX_UNPACKED_BYTES = 10**8
 """Size from which a compressed file is not opened for that, as it would be unpacked."""
 COMPRESSED_SUFFIXES = (".gz", ".bz2", ".nrrd", ".nhdr")
 """Suffixes of files that may be compressed as a whole."""
-SERIAL_RULES = (
-    "import_weights",
-    "patches",
-    "calibrate",
-    "decide",
-    "plan",
-    "align",
-    "stitch",
-    "pyramid",
-    "report",
-)
-"""The rules whose jobs get one thread, unless they have a node to themselves."""
-
 TYPICAL_ANISOTROPY = 6
 """The anisotropy factor for which time is requested if only the raw files state the voxel size."""
 
@@ -120,9 +106,9 @@ class Workload:
     * unmeasured: the restorations whose input lacks slice statistics, which the job `plan` must then measure.
     * export_cores: the cores of a long export.
     * compared: the restorations for which the job `decide` must compare two models.
-    * set_threads: the threads that the profile gives to some rules.
+    * cores: the threads of those rules for which the profile, or the size of their nodes, sets them.
     * max_jobs: the number of workers that the profile and the cluster let restore at a time.
-    * node_cores: the cores of the workers of those rules whose jobs get a whole node.
+    * batches: whether the times allow for jobs that share a process; requests do not count on that.
     * speed: that of the machine for which times are given; workers and threads do not depend on it.
     """
 
@@ -134,29 +120,33 @@ class Workload:
     unmeasured: Collection[str] = ()
     export_cores: int = DEFAULT_CORES
     compared: Collection[str] = ()
-    set_threads: Mapping[str, int] = field(default_factory=dict)
+    cores: Mapping[str, int] = field(default_factory=dict)
     max_jobs: int = MAX_HELPERS
-    node_cores: Mapping[str, int] = field(default_factory=dict)
+    batches: bool = False
     speed: Speed = work.REFERENCE_SPEED
 
     def seconds(self, rule: str, wildcards: Mapping[str, str], planned: Planned = UNPLANNED) -> float:
         """Return the estimated time of a job."""
-        workers = int(wildcards.get("scatteritem", "1-of-1").rpartition("-")[2])
-        seconds = self._total_seconds(rule, wildcards, planned, self.speed) / workers
-        return self.speed.host * RULES[rule].start + seconds / self.busy_threads(rule, wildcards)
+        seconds = self._total_seconds(rule, wildcards, planned, self.speed) / worker_count(wildcards)
+        return self.start_seconds(rule, wildcards) + seconds / self.busy_threads(rule, wildcards)
+
+    def start_seconds(self, rule: str, wildcards: Mapping[str, str]) -> float:
+        """Return the time that a job needs before its work begins."""
+        is_batched = self.batches and may_share_process(rule, wildcards)
+        return self.speed.host * RULES[rule].start * (rates.BATCHED_START_COST if is_batched else 1)
 
     def busy_threads(self, rule: str, wildcards: Mapping[str, str]) -> int:
         """Return the threads that share the time of a job; the time of a GPU allows for its cores already."""
         if not RULES[rule].is_threaded or (rule == "restore" and self.gpu_cores):
             return 1
-        return self.set_threads.get(rule) or self.threads(rule, wildcards)
+        return self.threads(rule, wildcards)
 
     def threads(self, rule: str, wildcards: Mapping[str, str]) -> int:
         """Return the threads of a job; a short one, most of which is start-up, gets only one."""
+        if rule in self.cores or not RULES[rule].is_threaded:
+            return self.cores.get(rule, 1)
         if rule == "restore":  # on one machine, each core has a worker of its own
-            return self.gpu_cores or self.node_cores.get(rule, DEFAULT_CORES if self.on_cluster else 1)
-        if rule in SERIAL_RULES:
-            return self.node_cores.get(rule, 1)
+            return self.gpu_cores or (DEFAULT_CORES if self.on_cluster else 1)
         seconds = self._total_seconds(rule, wildcards)
         if rule == "export_result" and seconds > self._worker_seconds:
             return self.export_cores
@@ -179,7 +169,7 @@ class Workload:
         limit = self.limit(rule)
         seconds = self._total_seconds(rule, wildcards)
         if rule == "restore" and not self.gpu_cores:  # a whole node does the work of several small workers
-            seconds /= ceil(self.node_cores.get(rule, 1) / DEFAULT_CORES)
+            seconds /= ceil(self.cores.get(rule, 1) / DEFAULT_CORES)
         workers = ceil(seconds / self._worker_seconds)
         if not self.on_cluster:  # the cores or GPUs are divided among the restorations by their size
             restored = self.size(f"{wildcards['dataset']}/{wildcards['model']}").restored
@@ -257,9 +247,14 @@ class Workload:
         return [rule]
 
 
-def gpu_worker_megabytes(per_process: int, cores: int) -> int:
-    """Return the memory that a worker asks for, as several processes may share its GPU and its cores."""
-    return min(cores, MAX_PROCESSES_PER_GPU) * (per_process + DRIVER_MB)
+def worker_count(wildcards: Mapping[str, str]) -> int:
+    """Return among how many workers the work of a job is divided."""
+    return int(wildcards.get("scatteritem", "1-of-1").rpartition("-")[2])
+
+
+def may_share_process(rule: str, wildcards: Mapping[str, str]) -> bool:
+    """Return whether a job may run in a batch, if it is short."""
+    return rule != "train" and rule not in PARENT_RULES and worker_count(wildcards) == 1
 
 
 def conversion_kind(dataset: Dataset) -> str:

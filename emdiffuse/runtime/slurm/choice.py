@@ -145,7 +145,7 @@ class Chooser:
             chosen = {key: settings[key] for key in CHOSEN_FIELDS if key in settings}
             advice = self.advice(request, chosen) or "ask your administrator"
             return f"the partition {request.partition} does not seem to be open to you: {advice}"
-        for key in settings.keys() & LIMITED_FIELDS.values():
+        for key in settings.keys() & {"minutes", *LIMITED_FIELDS.values()}:
             if (limit := self.site.limit(request, key)) and (getattr(request, key) or 0) > limit:
                 return f"it exceeds a limit of the site: set {settings[key]} to at most {limit}"
         return ""

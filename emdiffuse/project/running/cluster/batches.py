@@ -10,7 +10,6 @@ from functools import cache
 from typing import Any
 
 from emdiffuse.project.estimation import workload
-from emdiffuse.project.rules import PARENT_RULES
 from emdiffuse.project.running.cluster.groups import MAX_SHORT_JOB_SECONDS, ShortJob, form_groups
 from emdiffuse.project.running.cluster.scheduling import Scheduling
 from emdiffuse.project.running.invocation import parse_minutes
@@ -102,7 +101,7 @@ class Batching:
         longest = MAX_SHORT_JOB_SECONDS if self.invocation.submits else MAX_LOCAL_JOB_SECONDS
         short = {}
         for job in jobs:
-            if job.rule not in kinds or job.wildcards.get("scatteritem", "1-of-1") != "1-of-1":
+            if job.rule not in kinds or not workload.may_share_process(job.rule, job.wildcards):
                 continue
             row = config.origin(job.wildcards["dataset"]) if "dataset" in job.wildcards else None
             seconds = self._seconds(job)
@@ -121,8 +120,7 @@ class Batching:
         )
         is_target = rule == "report" and self.invocation.names_rule(name)
         is_target |= name in self.invocation.until and not self.invocation.submits
-        is_apart = rule == "train" or rule in PARENT_RULES or self.scheduling.is_local(rule)
-        return not (is_apart or is_target or has_own_time or varies)
+        return not (self.scheduling.is_local(rule) or is_target or has_own_time or varies)
 
     def _kind(self, rule: str) -> tuple[object, ...]:
         """Return what the jobs of a batch have in common."""
@@ -139,9 +137,7 @@ class Batching:
 
     def threads(self, members: Sequence[ScheduledJob]) -> int:
         """Return the threads of a batch, which are those of each of its members."""
-        work = self.scheduling.workload
-        job = members[0]
-        return work.set_threads.get(job.rule) or work.threads(job.rule, job.wildcards)
+        return self.scheduling.workload.threads(members[0].rule, members[0].wildcards)
 
     def _resources(self, rule: str) -> dict[str, str]:
         """Return the resources of a rule that a batch takes over, as text."""
@@ -171,15 +167,11 @@ class Batching:
             return min(minutes, *(scheduling.time_limit(job.rule) or minutes for job in members))
 
         def memory(wildcards: Any, attempt: int) -> int:
-            return max(
-                scheduling.memory(job.rule, job.wildcards, attempt, as_given=True)
-                for job in members_of(wildcards)
-            )
+            return max(scheduling.memory(job.rule, job.wildcards, attempt) for job in members_of(wildcards))
 
         def per_core(wildcards: Any, attempt: int, threads: int) -> int:
-            return scheduling.memory_per_core(
-                members_of(wildcards)[0].rule, memory(wildcards, attempt), threads
-            )
+            rule = members_of(wildcards)[0].rule
+            return scheduling.memory_per_core(rule, memory(wildcards, attempt), threads)
 
         def taken_over(key: str) -> Callable[[Any], int | str | None]:
             def value(wildcards: Any) -> int | str | None:

@@ -107,9 +107,9 @@ class JobDestinations:
             keys = [key for key in keys if key != "account"]
         return {RESOURCE_NAMES[key]: getattr(request, key) for key in keys}
 
-    def worker_cores(self, rule: str) -> int:
-        """Return the cores that suit a worker of a rule."""
-        return sbatch.worker_cores(self.chooser(rule), self.request(rule))
+    def place(self, rule: str) -> tuple[Chooser, JobRequest]:
+        """Return what asks the cluster of a rule, and the request of its jobs."""
+        return self.chooser(rule), self.request(rule)
 
     def has_whole_nodes(self, rule: str) -> bool:
         """Return whether each job of a rule gets a node to itself."""
@@ -173,7 +173,7 @@ class JobDestinations:
             if rule not in GPU_RULES:
                 continue
             if request.gpus and self.invocation.default_resources.get("gpu") == "0":
-                yield f"The rule {rule} requests a GPU despite `gpu: 0`, as `set-resources` gives it one."
+                yield f"The rule {rule} requests a GPU despite `gpu: 0`; remove it under `set-resources`."
             elif not request.gpus and chooser.site.has_gpus and "gpu" not in self.given(rule):
                 with_gpu = chooser.complete(replace(request, partition="", is_routed=False, gpus=1))
                 words = chooser.trials.verdict(with_gpu).words

@@ -14,8 +14,6 @@ from functools import cache
 from types import SimpleNamespace
 from typing import Any
 
-from emdiffuse.costs.work import MAX_GPU_THREADS
-from emdiffuse.project.estimation.workload import DEFAULT_CORES
 from emdiffuse.project.rules import GPU_RULES
 from emdiffuse.project.running.cluster.gpus import gpu_count, gpu_model, resources_of_rule
 from emdiffuse.runtime.errors import LaunchError
@@ -99,13 +97,6 @@ def request_of_rule(
         return choice
     is_refused = not choice.partition or chooser.trials.verdict(choice).outcome == "refused"
     return chooser.complete(stated) if is_refused else choice
-
-
-def worker_cores(chooser: Chooser, request: JobRequest) -> int:
-    """Return the cores of a worker: those that its node has for a GPU, a whole node, or the usual number."""
-    if request.gpus:
-        return min(chooser.cores(request) or DEFAULT_CORES, MAX_GPU_THREADS)
-    return (chooser.site.gives_whole_nodes(request) and chooser.cores(request)) or DEFAULT_CORES
 
 
 def trial_arguments(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> tuple[str, ...]:

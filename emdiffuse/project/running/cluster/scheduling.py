@@ -5,7 +5,6 @@ import os
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ from snakemake_interface_common.exceptions import WorkflowError
 
 from emdiffuse.config import layout
 from emdiffuse.project.estimation import workload
+from emdiffuse.project.estimation.capacity import fields_of_cluster
 from emdiffuse.project.estimation.workload import DEFAULT_CORES
 from emdiffuse.project.rules import GPU_RULES, RULES, WORKER_RULES
 from emdiffuse.project.running.cluster import sbatch
@@ -22,7 +22,7 @@ from emdiffuse.project.running.cluster.gpus import resources_of_rule
 from emdiffuse.project.running.invocation import parse_minutes
 from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.jobs import ScheduledJob
-from emdiffuse.restoration.plans.footprint import DRIVER_MB
+from emdiffuse.restoration.plans.footprint import DRIVER_MB, MAX_PROCESSES_PER_GPU
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.training.slurm import sbatch_options
@@ -53,29 +53,22 @@ class Scheduling:
     def workload(self) -> workload.Workload:
         """The size of the work, which all jobs must agree on."""
         run = self.run
-        submits = self.invocation.submits
 
         def measure() -> dict[str, Any]:
             fields = workload.measure_workload(run.config, run.folder, lambda name: run.raw[name].paths)
-            has_gpu = self.destinations.stated_request("restore", submits * self.gpus["restore"]).gpus
-            given = {rule: self.invocation.set_threads.get(run.name_of(rule), "") for rule in RULES}
-            threads = {rule: int(text) for rule, text in given.items() if text.isdecimal()}
-            cores = {rule: threads.get(rule) or self.destinations.worker_cores(rule) for rule in WORKER_RULES}
-            gpu_cores = cores["restore"] if submits else threads.get("restore", 1)
-            restoring = replace(self.destinations.request("restore"), cpus=cores["restore"])
-            allowed = self.destinations.chooser("restore").site.concurrent_jobs(restoring)
-            return fields | {
-                "node_cores": {
-                    rule: cores[rule] for rule in cores if self.destinations.has_whole_nodes(rule)
-                },
-                "gpu_cores": gpu_cores if has_gpu else 0,
-                "on_cluster": submits,
-                "export_cores": self._export_cores(),
-                "set_threads": threads,
-                "max_jobs": min(self.invocation.max_jobs or workload.MAX_HELPERS, allowed or sys.maxsize),
-            }
+            return fields | self._capacity() | {"export_cores": self._export_cores()}
 
         return workload.Workload(run.config.datasets, limits=self.limits, **self._frozen("workload", measure))
+
+    def _capacity(self) -> dict[str, Any]:
+        """Return the fields of the workload that follow from the profile and the site."""
+        given = {rule: self.invocation.set_threads.get(self.run.name_of(rule), "") for rule in RULES}
+        threads = {rule: int(text) for rule, text in given.items() if text.isdecimal()}
+        if self.invocation.submits:
+            jobs = self.invocation.max_jobs or workload.MAX_HELPERS
+            return fields_of_cluster(self.destinations.place, threads, jobs)
+        gpu_cores = threads.get("restore", 1) if self.destinations.stated_request("restore").gpus else 0
+        return {"on_cluster": False, "cores": threads, "gpu_cores": gpu_cores}
 
     def _export_cores(self) -> int:
         """Return the cores of a long export. On one machine, Snakemake lowers them to those that it has."""
@@ -83,8 +76,8 @@ class Scheduling:
             return DEFAULT_CORES
         if not self.invocation.submits:
             return workload.MAX_EXPORT_THREADS
-        offered = self.destinations.chooser("export_result").cores(self.destinations.request("export_result"))
-        return min(offered or DEFAULT_CORES, workload.MAX_EXPORT_THREADS)
+        chooser, request = self.destinations.place("export_result")
+        return min(chooser.cores(request) or DEFAULT_CORES, workload.MAX_EXPORT_THREADS)
 
     @cached_property
     def gpu_rules(self) -> tuple[str, ...]:
@@ -123,12 +116,12 @@ class Scheduling:
         if has_none and (not self.may_take_any_gpu or set(rules).isdisjoint(GPU_RULES)):
             os.environ["CUDA_VISIBLE_DEVICES"] = ""
 
-    def memory(self, rule: str, wildcards: Mapping[str, str], attempt: int, as_given: bool = False) -> int:
-        """Return the memory of a job, or `as_given` that which the profile sets for its rule, if any.
+    def memory(self, rule: str, wildcards: Mapping[str, str], attempt: int) -> int:
+        """Return the memory of a job, unless the profile sets that of its rule.
 
         That of workers comes from the tiles and the network of their plan.
         """
-        if as_given and (given := self._rule_setting(rule, "mem_mb")).isdecimal():
+        if (given := self._rule_setting(rule, "mem_mb")).isdecimal():
             return int(given)
         if rule == "decide" and "/".join(wildcards.values()) in self.workload.compared:
             return self.megabytes("check", attempt)
@@ -158,7 +151,7 @@ class Scheduling:
         `planned` is the memory of one process according to the plan of a restoration, or 0 without a plan.
         """
         largest = self.destinations.max_megabytes(rule)
-        if largest == UNSCHEDULED_MB or self._resources(rule).get("mem_mb") == "0":
+        if largest == UNSCHEDULED_MB or self.destinations.given(rule).get("mem_mb") == "0":
             return 0
         needed = planned or RULES[rule].megabytes
         if rule == "train":  # one process for each GPU, or a single one on the CPU
@@ -166,12 +159,11 @@ class Scheduling:
             return gpus * (needed + DRIVER_MB) or needed
         if rule == "restore" and self.workload.gpu_cores:
             least = needed + DRIVER_MB
-            wanted = workload.gpu_worker_megabytes(
-                needed * attempt, self.workload.gpu_cores if planned else 1
-            )
+            processes = min(self.workload.gpu_cores, MAX_PROCESSES_PER_GPU) if planned else 1
+            wanted = processes * (needed * attempt + DRIVER_MB)
             return max(least, min(wanted, largest or sys.maxsize))
         if rule in WORKER_RULES and self.destinations.has_whole_nodes(rule):  # for all its threads
-            attempt *= math.ceil(self.destinations.worker_cores(rule) / DEFAULT_CORES)
+            attempt *= math.ceil(self.workload.cores[rule] / DEFAULT_CORES)
         return max(needed, min(needed * attempt, largest or sys.maxsize))
 
     def resources(self, rule: str, name: str, planned: Mapping[str, Any]) -> dict[str, Any]:
@@ -181,9 +173,7 @@ class Scheduling:
         """
 
         def per_core(wildcards: Any, attempt: int, threads: int) -> int:
-            given = self._rule_setting(rule, "mem_mb")
-            needed = int(given) if given.isdecimal() else planned["mem_mb"](wildcards, attempt)
-            return self.memory_per_core(rule, needed, threads)
+            return self.memory_per_core(rule, planned["mem_mb"](wildcards, attempt), threads)
 
         resources = {**planned, **self.destinations.automatic_resources(rule)}
         defaults = self.invocation.default_resources
@@ -220,7 +210,7 @@ class Scheduling:
 
     def time_limit(self, rule: str) -> int | None:
         """Return the longest time that the jobs of a rule may request, by the profile and the site."""
-        given = (self.invocation.limits | self._resources(rule)).get("time_limit", "0")
+        given = (self.invocation.limits | self.destinations.given(rule)).get("time_limit", "0")
         limits = [parse_minutes(given), self.destinations.most_minutes(rule)]
         return min((limit for limit in limits if limit), default=None)
 
@@ -229,7 +219,7 @@ class Scheduling:
 
     def require_valid_resources(self) -> None:
         """Refuse values of our own resources that mean nothing; Snakemake checks only those that it knows."""
-        for given in (self.invocation.limits, *(self._resources(rule) for rule in RULES)):
+        for given in (self.invocation.limits, *(self.destinations.given(rule) for rule in RULES)):
             for name in given.keys() & {"time_limit", "group_minutes", "stuck_minutes"}:
                 try:
                     parse_minutes(given[name])
@@ -253,13 +243,8 @@ class Scheduling:
             yield from self.destinations.check(
                 {rule: self._planned_resources(rule, examples[rule]) for rule in submitted}
             )
-        for rule, number in examples.items():
-            if self.invocation.uses_slurm:
-                sbatch.require_account(str(self.run.planned[number].resources().get("slurm_account") or ""))
-            minutes = self._rule_setting(rule, "runtime")
-            limit = self.time_limit(rule)
-            if rule != "train" and minutes.isdecimal() and limit and int(minutes) > limit:
-                yield f"`runtime` of the rule {rule} exceeds the limit of {limit} minutes; lower or remove it"
+        for number in examples.values() if self.invocation.uses_slurm else ():
+            sbatch.require_account(str(self.run.planned[number].resources().get("slurm_account") or ""))
         yield from self.destinations.notices(examples)
         for job, number in jobs.items():
             if job.rule == "train" and job.state != "done":
@@ -304,9 +289,6 @@ class Scheduling:
     def is_local(self, rule: str) -> bool:
         """Return whether the user's Snakefile lists a rule under ``localrules``."""
         return self.run.name_of(rule) in self._local_rules
-
-    def _resources(self, rule: str) -> dict[str, str]:
-        return self.destinations.given(rule)
 
     def _rule_setting(self, rule: str, resource: str) -> str:
         """Return the value of a resource under `set-resources`, or ""."""

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from graphlib import TopologicalSorter
 
 from emdiffuse.config import Config, Dataset, Restoration
@@ -81,6 +82,7 @@ def _restoration_steps(config: Config, item: Restoration, rules: Collection[str]
 
 def _describe_time(config: Config, jobs: Sequence[ScheduledJob], workload: Workload, slots: int) -> str:
     """Return the number of jobs, and their time: that of the longest chain, or of all in the `slots`."""
+    workload = replace(workload, batches=any(job.group for job in jobs) or not workload.on_cluster)
     seconds = {job.log: workload.seconds(job.rule, job.wildcards) for job in jobs}
     untimed = []
     for job in jobs:

@@ -8,6 +8,7 @@ from slurm_answers import answer
 from emdiffuse.project.creation.cluster import ClusterSettings
 from emdiffuse.project.creation.write import local_profile, slurm_profile, write_folder
 from emdiffuse.project.estimation.capacity import read_capacity, usual_profile
+from emdiffuse.project.estimation.workload import Workload
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
 
@@ -18,6 +19,14 @@ SLURM = Path("profiles/slurm")
 
 def write_profiles(slurm: str) -> None:
     write_folder(Path("profiles"), {"local/profile.yaml": local_profile(4, 0), "slurm/profile.yaml": slurm})
+
+
+def restoring(profile=SLURM):
+    """Return the workers that restore at a time, the cores of each, and the rules that have a GPU."""
+    capacity = read_capacity(profile)
+    work = Workload({}, {}, **capacity.fields)
+    gpu_rules = ("train",) * capacity.trains_on_gpu + ("restore",) * bool(work.gpu_cores)
+    return min(work.limit("restore"), work.max_jobs), work.threads("restore", {}), gpu_rules
 
 
 @pytest.mark.parametrize(
@@ -46,14 +55,16 @@ def test_project_runs_on_slurm_once_its_profile_is_set_up(cluster, name):
 def test_site_without_gpus_restores_with_all_its_jobs(cluster, partitions, expected, monkeypatch):
     answer(monkeypatch, {"sinfo --all": "\n".join(partitions)})
     write_profiles(slurm_profile(cluster))
-    capacity = read_capacity(SLURM)
-    assert (capacity.workers, capacity.cores, capacity.gpu_rules) == expected
+    assert restoring() == expected
 
 
-def test_small_partition_limits_the_workers(monkeypatch):
-    answer(monkeypatch, {"sinfo --all": CPU, "show partition": "PartitionName=cpu Default=YES TotalNodes=1"})
+@pytest.mark.parametrize(
+    ("record", "expected"), [("", (3 * 64 // 2, 2)), ("OverSubscribe=EXCLUSIVE", (3, 64))]
+)
+def test_nodes_of_a_small_partition_limit_the_workers(record, expected, monkeypatch):
+    answer(monkeypatch, {"sinfo --all": CPU, "show partition": f"PartitionName=cpu TotalNodes=3 {record}"})
     write_profiles(slurm_profile(ClusterSettings("cpu", gpu=False)))
-    assert read_capacity(SLURM).workers == 64 // 2
+    assert restoring()[:2] == expected
 
 
 @pytest.mark.parametrize(
@@ -63,8 +74,7 @@ def test_gpus_of_the_partition_that_the_run_will_choose_limit_the_workers(record
     records = f"PartitionName=cpu\nPartitionName=gpu {record}"
     answer(monkeypatch, {"sinfo --all": f"{CPU}\n{GPU}", "show partition": records})
     write_profiles(slurm_profile(ClusterSettings()))
-    capacity = read_capacity(SLURM)
-    assert (capacity.workers, capacity.cores) == expected
+    assert restoring()[:2] == expected
 
 
 @pytest.mark.parametrize(
@@ -77,21 +87,14 @@ def test_gpus_of_the_partition_that_the_run_will_choose_limit_the_workers(record
 def test_numbers_that_a_user_has_set_are_read_in_both_notations(sections, monkeypatch):
     answer(monkeypatch, {})
     write_profiles(f"executor: slurm\njobs: 50\n{sections}")
-    capacity = read_capacity(SLURM)
-    assert (capacity.workers, capacity.is_set, capacity.cores, capacity.gpu_rules) == (
-        37,
-        True,
-        4,
-        ("train",),
-    )
+    assert restoring() == (37, 4, ("train",))
 
 
-@pytest.mark.parametrize(("cores", "workers", "is_set"), [(16, 4, True), (3, 3, False)])
-def test_one_machine_runs_no_more_workers_than_it_has_cores(cores, workers, is_set, monkeypatch):
+@pytest.mark.parametrize(("cores", "workers"), [(16, 4), (3, 3)])
+def test_one_machine_runs_no_more_workers_than_it_has_cores(cores, workers, monkeypatch):
     monkeypatch.setattr(machine, "available_cores", lambda: cores)
     write_profiles("")
-    capacity = read_capacity(Path("profiles/local"))
-    assert (capacity.jobs, capacity.workers, capacity.is_set) == (cores, workers, is_set)
+    assert restoring(Path("profiles/local")) == (workers, 1, ())
 
 
 def test_damaged_profile_is_named():

@@ -14,6 +14,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.costs.rates import COMPRESSION
 from emdiffuse.costs.work import Speed
 from emdiffuse.project.completion import complete_config
+from emdiffuse.project.creation.write import write_folder
 from emdiffuse.project.estimation.estimate import Estimate
 from emdiffuse.project.estimation.workload import DEFAULT_LIMITS, Workload, measure_workload
 from emdiffuse.restoration.planning.planner import make_plan
@@ -87,6 +88,12 @@ def test_stages_are_listed_in_the_order_of_the_pipeline():
     assert stages["register"].bytes == 0, "checking the alignment writes no store"
 
 
+def test_short_jobs_cost_less_unless_the_profile_gives_each_a_process():
+    batched = costs_of(restoring())["plan"].cpu
+    write_folder(Path("profiles/local"), {"profile.yaml": "resources: {group_minutes: 0}"})
+    assert costs_of(restoring())["plan"].cpu > 2 * batched
+
+
 def test_workers_shorten_the_wall_time_but_not_the_work():
     one, four = (costs_of(restoring(large_stack()), workers)["restore"] for workers in (1, 4))
     assert [one.wall, four.cpu, 4 * four.wall] == pytest.approx([one.cpu] * 3, rel=0.01)
@@ -128,7 +135,7 @@ def test_restoration_with_a_truth_is_evaluated_and_its_baselines_are_measured_on
 def test_estimate_has_the_times_that_jobs_request_and_these_grow_on_a_slow_machine():
     config = restoring(THICK | {"alignment": {"method": "elastic"}}, export="tiff")
     fields = measure_workload(complete_config(config), Path(), lambda name: [Path("a.tif")])
-    work = Workload(config.datasets, limits=DEFAULT_LIMITS, on_cluster=False, **fields)
+    work = Workload(config.datasets, limits=DEFAULT_LIMITS, on_cluster=False, batches=True, **fields)
     stages, slow = (costs_of(config, host=slowness, network=slowness) for slowness in (1, 3))
     for rule in ("acquire", "register", "restore", "stitch", "check", "export_result"):
         job = {"dataset": "a"} | ({} if rule in ("acquire", "register") else {"model": "m"})

@@ -157,7 +157,7 @@ def test_job_that_only_finishes_the_work_of_helpers_requests_little_time(rule):
 def test_time_of_a_job_is_divided_by_its_workers_and_its_threads(rule):
     def seconds(threads, workers):
         job = (JOB if rule in ("restore", "export_result") else DATASET) | {"scatteritem": f"1-of-{workers}"}
-        return large(set_threads={rule: threads}).seconds(rule, job)
+        return large(cores={rule: threads}).seconds(rule, job)
 
     assert 4 * seconds(4, 1) == 4 * seconds(2, 2) == pytest.approx(seconds(1, 1), rel=0.02)
 
@@ -165,8 +165,8 @@ def test_time_of_a_job_is_divided_by_its_workers_and_its_threads(rule):
 def test_job_counts_the_threads_that_it_gets_by_default():
     threads = large().threads("restore", JOB)
     assert threads > 1
-    assert large().seconds("restore", JOB) == large(set_threads={"restore": threads}).seconds("restore", JOB)
-    assert large().seconds("stitch", JOB) == large(set_threads={"stitch": 16}).seconds("stitch", JOB)
+    assert large().seconds("restore", JOB) == large(cores={"restore": threads}).seconds("restore", JOB)
+    assert large().seconds("stitch", JOB) == large(cores={"stitch": 16}).seconds("stitch", JOB)
 
 
 def test_gpu_shortens_a_job_and_more_cores_shorten_it_further():

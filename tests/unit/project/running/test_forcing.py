@@ -125,7 +125,9 @@ def test_additions_keep_only_the_transforms_of_their_own_dataset(store):
     transforms = [SavedTransforms(layout.alignment_quality(RESULTS, name)).path for name in ("a", "iso")]
     for file in transforms:
         file.touch()
-    notices = discard_forced([job("align a"), job("register a"), job("register iso")], list_jobs(configured(), Path()))
+    notices = discard_forced(
+        [job("align a"), job("register a"), job("register iso")], list_jobs(configured(), Path())
+    )
     assert [notice.partition(";")[0] for notice in notices] == [
         f"a: its transforms are kept for {store / 'points.csv'}"
     ]

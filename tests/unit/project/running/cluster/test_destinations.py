@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from slurm_answers import answer
 
+from emdiffuse.project.estimation.capacity import fields_of_cluster
 from emdiffuse.project.running.cluster.destinations import JobDestinations
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.slurm.site import Account, Site, parse_partitions
@@ -120,7 +121,13 @@ def test_our_doubt_alone_is_a_warning(site, outcome):
 @pytest.mark.parametrize(("nodes", "cores"), [("gpu:2|8", 4), ("gpu:4|128", 8), ("gpu:4|2", 1)])
 def test_restore_gets_its_share_of_the_cores(site, nodes, cores):
     destinations, _ = site(without_routing, listed=PARTITIONS.replace("gpu:2|8", nodes))
-    assert destinations.worker_cores("restore") == cores
+    assert fields_of_cluster(destinations.place, {}, 1)["gpu_cores"] == cores
+
+
+@pytest.mark.parametrize(("minutes", "warnings"), [(60, []), (61, ["set `runtime` to at most 60"])])
+def test_time_beyond_the_limit_is_a_warning_if_slurm_accepts_it(site, minutes, warnings):
+    lines = site(accepting)[0].check({"plan": FITS | {"runtime": minutes}})
+    assert [line.rpartition(": ")[2] for line in lines] == warnings
 
 
 def test_drained_nodes_refuse_only_what_would_never_fit(site):

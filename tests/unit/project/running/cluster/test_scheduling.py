@@ -1,6 +1,7 @@
 """The memory, time and GPUs that jobs request from a cluster, and the groups in which short ones run."""
 
 import os
+from functools import partial
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -230,8 +231,9 @@ def test_check_counts_against_the_gpus_of_a_workstation(schedule, settings, gpus
 )
 def test_default_memory_per_core_is_raised_to_what_a_job_needs(schedule, rule, given, attempt, per_core):
     requests = schedule({rule: given}, default_resources={"mem_mb_per_cpu": "500"})
-    resources = requests.resources(rule, rule, {"mem_mb": lambda wildcards, attempt: 1000 * attempt})
-    assert resources["mem_mb_per_cpu"]({}, attempt, threads=3) == per_core
+    requests.megabytes = lambda rule, attempt, planned=0: 1000 * attempt
+    resources = requests.resources(rule, rule, {"mem_mb": partial(requests.memory, rule)})
+    assert resources["mem_mb_per_cpu"]({"dataset": "a", "model": "m"}, attempt, threads=3) == per_core
 
 
 def test_time_covers_the_work_and_grows_with_each_attempt_up_to_the_limit(schedule, tmp_path):
@@ -286,13 +288,6 @@ def checked(requests, *jobs):
     requests.run.planned = [SimpleNamespace(resources=resources.copy) for _, _, resources, _ in jobs]
     own = [ScheduledJob(rule, wildcards, [], "", state=state) for rule, wildcards, _, state in jobs]
     return list(requests.check_requests(dict(zip(own, count())))), trials
-
-
-def test_runtime_beyond_the_limit_is_a_warning_unless_the_job_trains(schedule):
-    minutes = {"plan": "121", "stitch": "120", "report": "9h", "train": "999"}
-    requests = schedule({rule: {"runtime": value} for rule, value in minutes.items()})
-    warnings, _ = checked(requests, *((rule, OWN, {}, "waiting") for rule in minutes))
-    assert len(warnings) == 1 and "`runtime` of the rule plan" in warnings[0]
 
 
 @pytest.mark.parametrize(
@@ -356,9 +351,7 @@ def chain(*rules, dataset="a"):
 def batched(requests, *chains, seconds=100):
     """Return the batching of some chains of jobs, in which each needs the one before it, and its batches."""
     earlier = {job: jobs[max(index - 1, 0) : index] for jobs in chains for index, job in enumerate(jobs)}
-    requests.workload = SimpleNamespace(
-        seconds=lambda *_: seconds, set_threads={}, threads=lambda *_: 1, compared=()
-    )
+    requests.workload = SimpleNamespace(seconds=lambda *_: seconds, threads=lambda *_: 1, compared=())
     batching = Batching(requests)
     return batching, *batching.form(list(earlier), earlier)
 
