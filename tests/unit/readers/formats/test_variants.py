@@ -341,7 +341,7 @@ def test_data_bar_is_found_by_appearance(tmp_path):
 def test_listing_the_files_of_a_source_loads_no_numerical_library(tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", VOLUME)
     code = (
-        "import sys; from emdiffuse.config.sources import source_files; import emdiffuse.readers\n"
+        "import sys; from emdiffuse.readers.listing import source_files; import emdiffuse.readers\n"
         f"source_files({str(tmp_path)!r}); assert not {{'numpy', 'tifffile', 'tensorstore', 'zarr'}} "
         "& set(sys.modules)"
     )
