@@ -24,8 +24,6 @@ from emdiffuse.config.reading import Reading
 DOCS = Path(__file__).resolve().parent
 PROMISED = DOCS.parent / "tests/compat/promised.txt"
 """The stable Python names, one per line."""
-UNDOCUMENTED = {"emdiffuse.cli.app": "The command line, as a Typer application."}
-"""Descriptions of those that cannot have a docstring."""
 ADVANCED_SECTIONS = {
     "raw",
     "keep_every",
@@ -38,24 +36,27 @@ ADVANCED_SECTIONS = {
     "calibration",
 }
 """Sections whose keys, and those of their subsections, are only listed; `emdiffuse schema` explains them."""
-NEEDED_KEYS = {"models.NAME.training": ("steps", "minutes", "init_from")}
+NEEDED_KEYS = {
+    "models.NAME.training": ("steps", "minutes", "patience", "batch", "learning_rate", "init_from")
+}
 """The keys of advanced sections that get a table all the same."""
 ADVANCED_KEYS = {
     "": ("format_version",),
-    "datasets.NAME.alignment": ("weights", "least_correlation"),
-    "models.NAME": ("plugins",),
-    "restorations": ("reliable", "second_scan"),
-    "restorations.sampler": ("name", "even"),
+    "datasets.NAME.alignment": ("equal_brightness", "weights", "least_correlation"),
+    "models.NAME": ("patches", "augmentation", "network", "plugins"),
+    "restorations": ("tiling", "reliable", "second_scan"),
+    "restorations.sampler": ("name", "even", "smooth_uncertainty"),
 }
 """The keys of other sections that are only listed."""
 ADVANCED_HEADING = "Advanced keys"
 ADVANCED_INTRODUCTION = (
     "Few projects need these keys, which `emdiffuse schema` explains. A project replaces some of their "
-    "defaults: it sets `fit: true` and `optimizer: muon`, and fine-tunes on smaller patches and batches."
+    "defaults: it sets `fit: true`, `equal_brightness: true` and `optimizer: muon`, and fine-tunes on "
+    "smaller patches."
 )
-PROJECT_DEFAULTS = {"float32": "`auto`", "equal_brightness": "`true`"}
+PROJECT_DEFAULTS = {"float32": "`auto`"}
 """Defaults that a project gives in place of those of the schema."""
-MAIN_COMMANDS = ("enhance", "check", "init", "export")
+MAIN_COMMANDS = ("enhance", "check", "init")
 """The commands whose options are explained; the others get one line each."""
 MARK = "<!-- The rest of this page is written by `python docs/generate.py`. -->\n"
 
@@ -287,15 +288,19 @@ def api() -> str:
     """Return the documentation of the main functions, and a list of the other stable names."""
     main = [f"emdiffuse.{name}" for name in ("open", "restore", "check")]
     lines = [line for name in main for line in _function(name)]
-    lines += ["", "## Other stable names", "", "`help` shows their parameters.", ""]
+    lines += ["", "## Other stable names", "", "Python's `help` explains them.", ""]
     names = PROMISED.read_text(encoding="utf-8").split()
-    lines += [f"- `{name}`: {_summary(name)}" for name in names if name not in main]
+    lines += _names_by_module(name for name in names if name not in main)
     return "\n".join(lines) + "\n"
 
 
-def _summary(name: str) -> str:
-    """Return the first line of the documentation of a name."""
-    return UNDOCUMENTED.get(name) or inspect.getdoc(pkgutil.resolve_name(name)).splitlines()[0]
+def _names_by_module(names: Iterable[str]) -> list[str]:
+    """Return a line for each module, which lists its members."""
+    members: dict[str, list[str]] = {}
+    for name in names:
+        module, _, member = name.rpartition(".")
+        members.setdefault(module, []).append(f"`{member}`")
+    return [f"- `{module}`: {', '.join(listed)}" for module, listed in sorted(members.items())]
 
 
 def _function(name: str) -> Iterator[str]:

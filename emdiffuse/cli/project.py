@@ -298,10 +298,10 @@ def clean(
         ),
     ] = False,
 ) -> None:
-    """Free disk space: list the converted volumes, registered volumes and patches, and delete them.
+    """Free disk space: delete intermediate stores, and results and exports that are no longer listed.
 
-    So are the results that the configuration no longer lists, and their exports. Raw data, models and listed
-    results are never touched. A store is made again if later work needs it.
+    The stores are converted volumes, registered volumes and patches; each is made again if later work needs
+    it. Raw data, models and listed results are never touched.
     """
     from emdiffuse.project.running.data.cleaning import StoreCleaner, format_cleaning_plan
     from emdiffuse.project.running.folder import enter_run_folder, hold_lock

@@ -224,21 +224,15 @@ class Alignment(Section):
 
     method: Literal["auto", "check", "shift", "rigid", "affine", "elastic", "warp", "if-needed"] = Field(
         "auto",
-        description="`check` leaves the slices in place, and warns if they are displaced. "
-        "`auto` warps pairs, aligns the volumes that are restored if they "
-        "need it, and checks the others. `shift`, `rigid`, "
-        "`affine` and `elastic` name the most flexible transform that a slice may get. For a volume, `warp` "
-        "and `if-needed` equal `elastic`. In a block face, `if-needed` and `shift` do not search for "
-        "mirrored or far rotated slices.",
+        description="`auto` registers pairs, and aligns the volumes that are restored if they need it. "
+        "`check` leaves the slices in place, and warns if they are displaced. The others limit a slice to "
+        "that transform; for a volume, `warp` and `if-needed` equal `elastic`.",
     )
     tolerance: float = Field(
         1.0,
         gt=0,
-        description="The largest displacement, in pixels, at which the slices of an isotropic volume count "
-        "as aligned. At an anisotropy factor R, `check` lets a slice jump by `tolerance` x sqrt(R), and "
-        "the tissue drift by `tolerance` x R per slice. More is a finding, and `auto` refuses "
-        "a stack that it only checks if "
-        "most of its slices exceed twice these limits.",
+        description="The largest displacement, in pixels, at which slices count as aligned. At an anisotropy "
+        "factor R, it is multiplied by sqrt(R) for a jump, and by R for a drift.",
     )
     weights: PathText = Field(
         "shipped",
@@ -343,9 +337,9 @@ class Dataset(Reading):
     )
     images: bool | None = Field(
         None,
-        description="Whether the source holds separate images rather than the slices of a volume. By "
-        "default, slices that are only denoised count as images. With `degrade`, only the degraded "
-        "images are written.",
+        description="Whether the source holds separate images, which may differ in size, type and "
+        "magnification. By default, slices that are only denoised count as images. With `degrade`, it omits "
+        "the clean images.",
     )
     voxel_size: VoxelSize | None = Field(
         None,
@@ -354,10 +348,8 @@ class Dataset(Reading):
     )
     instrument: Literal["fib-sem", "sbf-sem", "serial-sections"] | None = added_field(
         None,
-        description="How the volume was acquired. It is then corrected, and "
-        "denoised if it is noisy. This also sets the defaults of `slice_thickness` (0 for "
-        "`fib-sem`, otherwise 1) and of `alignment.method` (`elastic` for `serial-sections`, otherwise "
-        "`if-needed`). With `images`, the slices are aligned in this way, and then count as separate images.",
+        description="How the volume was acquired. It is then corrected, aligned and denoised as far as it "
+        "needs. This also sets the default of `slice_thickness`.",
     )
     invert: bool = Field(
         False,

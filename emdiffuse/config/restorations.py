@@ -52,9 +52,8 @@ class Sampler(Section):
         1,
         ge=1,
         le=100_000,
-        description="Number of samples; with 2 or more, their standard deviation is written as the "
-        "uncertainty. They change the image of a native model only with `texture`. With fewer than 4 "
-        "`steps`, the samples of a volume hardly differ, so a model with a variance head uses that instead.",
+        description="Number of samples; with 2 or more, their spread is written as the uncertainty. They "
+        "change the image of a native model only with `texture`. For a volume, they need at least 4 `steps`.",
     )
     uncertainty: bool = added_field(
         False,
@@ -79,10 +78,9 @@ class Sampler(Section):
     seed: int = Field(0, ge=0, lt=2**63, description="Random seed of the noise.")
     empty: Literal["plain", "mark", "restore"] | None = Field(
         None,
-        description="In empty regions (resin, charging), `plain` generates nothing: "
-        "slices are interpolated, images averaged. `mark` changes nothing, but marks them, as `plain` does. "
-        "`restore` treats all regions alike. The default is `mark` for the posterior mean of the pretrained "
-        "models, which is smooth there, and `plain` for samples.",
+        description="In empty regions, such as resin, `plain` interpolates or averages, `mark` only marks "
+        "them, and `restore` treats them like tissue. The default is `plain` for samples, and `mark` for the "
+        "mean of a pretrained model.",
     )
     strength: float = added_field(
         1.0,
@@ -117,9 +115,8 @@ class Sampler(Section):
     )
     consistent: bool | None = Field(
         None,
-        description="For thick slices, correct the result so that averaging it reproduces the measured "
-        "slices. By default, `vemdiffuse` does so for clean slices, and less the noisier they are. Models "
-        "that were not trained on disturbed slices always do so by default.",
+        description="Correct the result so that its averages reproduce the measured thick slices. By "
+        "default, `vemdiffuse` does so for clean slices, and less for noisy ones.",
     )
 
     @property
@@ -210,10 +207,9 @@ class Restoration(Section):
 
     dataset: Name = Field(description="The dataset to restore.")
     model: Name = Field(
-        description="The model that restores it: an entry of `models`, or a pretrained model such as "
-        "`vemdiffuse`. Without it, the data decide, as in `emdiffuse enhance`. A model that the project "
-        "trains gives way to the pretrained one if it has not won, unless the result is scored or "
-        "calibrated.",
+        description="An entry of `models`, or a pretrained model such as `vemdiffuse`. Without it, the data "
+        "decide. A trained model that has not beaten the pretrained one gives way to it, unless the result "
+        "is scored or calibrated.",
     )
     name: Name | None = added_field(
         None,

@@ -203,7 +203,7 @@ def test_reference_has_every_key_command_and_module(site):
         f">{name}" in words for name in ("acquire", "restore", "enhance", "init", "doctor", "estimate")
     )
     python = (site / "reference/api/index.html").read_text()
-    assert "emdiffuse.enhance.one_file.enhance" in python
+    assert "emdiffuse.enhance.one_file" in python and "<code>Enhancement</code>" in python
     assert "make_plan" not in python, "only what is promised is public"
 
 
