@@ -69,12 +69,12 @@ def record_images(config: Config, results: Path) -> None:
 
 
 def _may_be_split(dataset: Dataset) -> bool:
-    source = parse_source(dataset.source or "")
-    is_series = (
-        dataset.source and source.kind == "image" and not (source.remote or Path(source.path).is_file())
-    )
-    may_be_stack = dataset.images is False or dataset.instrument or dataset.slice_thickness
-    return bool(is_series and not (may_be_stack or dataset.combines or dataset.tissue_mask))
+    if not dataset.source or dataset.combines or dataset.tissue_mask:
+        return False
+    if dataset.images is False or dataset.instrument or dataset.slice_thickness:  # it may be a stack
+        return False
+    source = parse_source(dataset.source)
+    return source.kind == "image" and not source.remote and not Path(source.path).is_file()
 
 
 def _parts(name: str, dataset: Dataset, results: Path, searched: Folders) -> dict[str, Dataset]:

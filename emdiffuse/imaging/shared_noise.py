@@ -45,7 +45,8 @@ def shared_noise(scan: NDArray[Any], target: NDArray[Any]) -> float:
     if gain <= 0 or np.prod(np.floor_divide(scan.shape, TILE_SIDE)) < MIN_TILES:
         return 0.0
     of_scan, of_target = _tile_spectra(scan), _tile_spectra(target / gain)
-    along_y, along_x = np.abs(scipy.fft.fftfreq(TILE_SIDE))[:, None], scipy.fft.rfftfreq(TILE_SIDE)
+    along_y = np.abs(scipy.fft.fftfreq(TILE_SIDE))[:, None]
+    along_x = scipy.fft.rfftfreq(TILE_SIDE)
     frequency = np.hypot(along_y, along_x)
 
     def slope(in_band: NDArray[np.bool_], predictor: NDArray[Any] = of_scan) -> float:

@@ -38,7 +38,9 @@ def hand_over(
             delivery = Delivery(item, None)
             errors += [doubt] if doubt not in errors else []
         groups[group].append(delivery)
-        if group not in spared and (name := group or (delivery.export and delivery.export.path.name)):
+        export_name = delivery.export.path.name if delivery.export else ""
+        name = group or export_name
+        if name and group not in spared:
             sent = layout.delivery_folder(results) / name
             is_complete[sent] = is_complete.get(sent, True) and not delivery.is_missing
 

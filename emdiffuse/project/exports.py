@@ -65,7 +65,8 @@ def export_result(
     remove(marker)
     writer.withdraw_edited()
     slices = MeasuredSlices(restored, image, dataset)
-    uncertainty = open_result(store.path) if (store := open_uncertainty(restored)) else None
+    store = open_uncertainty(restored)
+    uncertainty = open_result(store.path) if store else None
     if names := _image_names(writer, dataset, are_images, count=image.voxels.shape[0]):
         out = out.with_name(out.name.removesuffix(layout.EXPORT_EXTENSIONS[format]))
         kinds = {

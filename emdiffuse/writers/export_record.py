@@ -84,8 +84,9 @@ class Export(NamedTuple):
         """The name of the page on the result."""
         name = self.path.name if self.is_folder_of_images else self._without_extension(self.path.name)
         dataset = self.path.parent.parent.parent.name
-        is_prefixed = dataset and name.startswith(layout.RESTORED_PREFIX + dataset)
-        return f"{name.removeprefix(layout.RESTORED_PREFIX) if is_prefixed else name}.html"
+        if dataset and name.startswith(layout.RESTORED_PREFIX + dataset):
+            name = name.removeprefix(layout.RESTORED_PREFIX)
+        return f"{name}.html"
 
     def _without_extension(self, name: str) -> str:
         return name.removesuffix(layout.EXPORT_EXTENSIONS[self.format])

@@ -93,7 +93,8 @@ class SentFolders:
         arriving = {name: wanted[name] for name in identities.keys() - present}
         leaving = sorted(set(self._own_entries(folder, recorded, identities)) - present)
 
-        if (arriving or leaving) and folder.exists() and not os.access(folder, os.W_OK):
+        is_protected = folder.exists() and not os.access(folder, os.W_OK)
+        if is_protected and (arriving or leaving):
             has_moved = any(_identity(folder / name) in self._delivered for name in leaving)
             is_closed = not (identities or has_moved)
             differs_in_pages = all(isinstance(arriving.get(name), str) for name in (*arriving, *leaving))
@@ -149,7 +150,9 @@ class SentFolders:
         is_renewed = path.suffix == ".html" and (name in self._names or path.stem == layout.INDEX_NAME)
         lives_on = is_replaced or is_renewed or identity in self._delivered
         is_as_recorded = recorded == identity if recorded or path.suffix == ".csv" else True
-        return path.name.startswith(".") or (lives_on and is_as_recorded and not foreign_content(path))
+        if path.name.startswith("."):
+            return True
+        return lives_on and is_as_recorded and not foreign_content(path)
 
     def _save_record(self, group: str, identities: Mapping[Path, str]) -> None:
         entry = {name.as_posix(): identity for name, identity in identities.items()}
@@ -212,7 +215,9 @@ def _identity(source: Path | str) -> str:
 
 def _holds(path: Path, identity: str, recorded: str | None) -> bool:
     """Return whether a path holds the whole of what has an identity, or what the user has made of that."""
-    return path.exists() and (recorded or _identity(path)) == identity and not Manifest(path).missing()
+    if not path.exists():
+        return False
+    return (recorded or _identity(path)) == identity and not Manifest(path).missing()
 
 
 def _is_link(path: Path, source: Path | str) -> bool:

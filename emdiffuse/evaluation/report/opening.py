@@ -97,7 +97,10 @@ def new_slice_pictures(view: RestorationView, budget: int) -> dict[str, Any] | N
     """Return the new slice in the middle of a gap between its two measured neighbours; None without gaps."""
     grid = view.grid
     z = view.middle[0]
-    if not isinstance(grid, SliceGrid) or not grid.gaps or z not in grid.generated(gap := grid.gap_of(z)):
+    if not isinstance(grid, SliceGrid) or not grid.gaps:
+        return None
+    gap = grid.gap_of(z)
+    if z not in grid.generated(gap):
         return None
     neighbours = grid.bounding_slices[gap : gap + 2]
     window = view.box[1:]

@@ -94,12 +94,10 @@ def plain_verdict(result: dict[str, Any]) -> PlainVerdict:
         rival, test = TESTS.get(result.get("kind", ""), TRUTH_TEST)
         mark = _mark_of(gains)
         sentences = [test, *_explain_gains(gains), *_explain_denoising(result)]
-        seems_worse = (
-            mark == "unknown" and gains[0].measure == "PSNR" and (gains[0].mean or 0) < -CLEAR_GAIN_DB
-        )
-        headline = (
-            "Seems worse than {}, but there is too little data to be sure" if seems_worse else HEADLINES[mark]
-        )
+        headline = HEADLINES[mark]
+        psnr_gain = (gains[0].mean or 0) if gains[0].measure == "PSNR" else 0
+        if mark == "unknown" and psnr_gain < -CLEAR_GAIN_DB:
+            headline = "Seems worse than {}, but there is too little data to be sure"
         return PlainVerdict(headline.format(rival), mark, " ".join(sentences))
 
     by_eye = "Only the pictures can show whether fine detail was lost."

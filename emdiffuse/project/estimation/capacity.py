@@ -75,7 +75,8 @@ def read_capacity(profile: Path, has_gpu: bool = False) -> Capacity:
         gpus = max(len(machine.gpu_names()), 1) if has_gpu else 0
         limits |= {rule: limits[rule] or cores for rule in ("restore", "stitch")}
         fields |= {"on_cluster": False, "max_jobs": gpus or cores}
-        return Capacity(cores, has_gpu, fields | {"gpu_cores": gpus and cores_per_gpu(cores, gpus)})
+        fields |= {"gpu_cores": cores_per_gpu(cores, gpus) if gpus else 0}
+        return Capacity(cores, has_gpu, fields)
 
     chooser = Chooser(query_site())
     settings = {key.removeprefix("slurm-").replace("-", "_"): value for key, value in options.items()}

@@ -208,7 +208,8 @@ def parse_partitions(text: str) -> dict[str, Partition]:
     for line in text.splitlines():
         if line.count("|") < 2:  # it names a cluster
             continue
-        label, limit, resources, cores, megabytes, *_ = *line.strip().split("|"), "", ""
+        fields = [*line.strip().split("|"), "", ""]  # the cores and the memory may be missing
+        label, limit, resources, cores, megabytes = fields[:5]
         name = label.removesuffix("*")  # the star marks the default partition
         known = partitions.get(name, Partition(name, label != name, commands.parse_minutes(limit)))
         node = Node(parse_count(cores), parse_count(megabytes), commands.parse_gpus(resources))

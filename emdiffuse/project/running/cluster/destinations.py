@@ -216,7 +216,7 @@ class JobDestinations:
         chooser = self.chooser(rule)
         sizes = [node.memory_mb for node in chooser.site.nodes_of(request)] or [0]
         megabytes = min(sizes) if self.has_whole_nodes(rule) else max(sizes)
-        return megabytes and chooser.largest(request, "memory_mb", megabytes)
+        return chooser.largest(request, "memory_mb", megabytes) if megabytes else 0
 
     def _ask_site(self, cluster: str) -> Site:
         if not (self.invocation.is_main and self.invocation.is_for_slurm):

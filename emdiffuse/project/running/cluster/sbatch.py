@@ -121,8 +121,8 @@ def trial_arguments(resources: Mapping[str, Any], settings: Mapping[str, Any]) -
         "comment_str": "emdiffuse",
         "slurm_logfile": os.devnull,
         "workdir": "",
-        "account": request.account and shlex.quote(f"--account={request.account}"),
-        "partition": request.partition and shlex.quote(f"--partition={request.partition}"),
+        "account": shlex.quote(f"--account={request.account}") if request.account else "",
+        "partition": shlex.quote(f"--partition={request.partition}") if request.partition else "",
     }
     options = {name: settings.get(name) for name in ("requeue", "no_requeue", "qos", "reservation")}
     excluded = commands.parse_names(request.exclude)

@@ -85,12 +85,12 @@ class Scheduling:
         if self.invocation.may_submit or "gpu" not in self.invocation.limits:
             return GPU_RULES
         config = self.run.config
-        uses_network = {
-            "check": True,
-            "register": any(dataset.pairs for dataset in config.datasets.values()),
-            "decide": any(config.compares_models(item) for item in config.restorations),
-        }
-        return *GPU_RULES, *filter(uses_network.get, uses_network)
+        rules = [*GPU_RULES, "check"]
+        if any(dataset.pairs for dataset in config.datasets.values()):
+            rules.append("register")
+        if any(config.compares_models(item) for item in config.restorations):
+            rules.append("decide")
+        return tuple(rules)
 
     @cached_property
     def gpus(self) -> dict[str, int]:
@@ -121,7 +121,8 @@ class Scheduling:
 
         That of workers comes from the tiles and the network of their plan.
         """
-        if (given := self._rule_setting(rule, "mem_mb")).isdecimal():
+        given = self._rule_setting(rule, "mem_mb")
+        if given.isdecimal():
             return int(given)
         if rule == "decide" and "/".join(wildcards.values()) in self.workload.compared:
             return self.megabytes("check", attempt)

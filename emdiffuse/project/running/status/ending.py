@@ -41,7 +41,8 @@ class ResultRow(NamedTuple):
     def as_paragraph(self) -> list[str]:
         """Return its cells as a few lines, for a table that would be too wide."""
         subject = ", ".join(filter(None, (self.specimen, self.model, self.variant)))
-        location = [f"  {self.path}{' (new)' * (self.new == 'yes')}"] if self.path else []
+        remark = " (new)" if self.new == "yes" else ""
+        location = [f"  {self.path}{remark}"] if self.path else []
         return [": ".join(filter(None, (subject, self.verdict))), *location]
 
 
@@ -135,7 +136,9 @@ def print_failures(failed: Collection[ScheduledJob]) -> None:
     if any(job.group and SILENT_END_PHRASE in job.reason for job in failed):
         print_lines(["A crash also stops its batch; at the next start, its dataset runs on its own."])
     print_lines([f"{len(failed)} failed; correct this and start again to do what is left:"])
-    print_lines(f"error: {job.reason}" + f" (see {job.log})" * job.has_log() for job in failed)
+    for job in failed:
+        reference = f" (see {job.log})" if job.has_log() else ""
+        print_lines([f"error: {job.reason}{reference}"])
 
 
 def print_findings(results: Path, datasets: Iterable[str]) -> None:
