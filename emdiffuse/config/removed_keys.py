@@ -17,7 +17,6 @@ from emdiffuse.runtime.errors import ConfigError
 SCAN_AGAIN = "scan some fields twice, or also slowly, and give `emdiffuse init` these pairs beside your data"
 SINGLE_SCANS = f"a denoiser cannot learn from single noisy scans; {SCAN_AGAIN}"
 STOPPED_TRAINING = " (emdiffuse 0.8.0 can finish a stopped training of this kind)"
-EARLY_TRAINING = "emdiffuse 0.9.0 can finish a training that 0.7.0 or earlier left stopped"
 
 IGNORED_KEYS = {
     "decide": "every specimen is restored, with the steps that its data need",

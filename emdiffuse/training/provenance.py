@@ -31,6 +31,7 @@ from emdiffuse.stores.provenance import (
     read_provenance,
     stage_provenance,
 )
+from emdiffuse.version import __version__
 
 SETTINGS_FILE = "settings.json"
 """The file next to the saved state that records its provenance."""
@@ -193,7 +194,8 @@ def has_unfinished_state(experiment: Path, provenance: Provenance) -> bool:
 
 def record_settings(run: Path, provenance: Provenance) -> None:
     """Record the settings, the data and the starting model of the run whose state is in `run`."""
-    write_json(run / SETTINGS_FILE, {"made": provenance.without_training_names().as_json()})
+    made = provenance.without_training_names().as_json()
+    write_json(run / SETTINGS_FILE, {"made": made, "release": __version__})
 
 
 def recorded_provenances(experiment: Path) -> Iterator[Provenance]:

@@ -5,18 +5,20 @@ Conventions
 * A state belongs to a training if it has its identity, which leaves out the limits (`training.provenance`).
 * A state of other settings or data is never overwritten. It moves to a folder in ``run/earlier``, and
   returns when those settings do.
+* A training that another release left stopped is refused instead, as only the defaults may have changed.
 * A state that began with retired models continues, and their current versions take their places.
 """
 
 from pathlib import Path
 
 from emdiffuse.config import Model
-from emdiffuse.config.removed_keys import EARLY_TRAINING
 from emdiffuse.config.shipped import model_folder, name_or_successor
 from emdiffuse.models.backups import link_files
-from emdiffuse.models.description import ModelDescription
+from emdiffuse.models.description import DESCRIPTION_FILE, ModelDescription
 from emdiffuse.models.retired import recorded_description, require_not_retired, retired_model_of
+from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.moving import remove
+from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import Provenance, digest
 from emdiffuse.training import checkpoints
@@ -28,11 +30,30 @@ from emdiffuse.training.provenance import (
     record_settings,
     training_identity,
 )
+from emdiffuse.version import __version__
 
 STATE_FILES = (SETTINGS_FILE, STATS_FILE, "uncertainty/state.pt", "best.pt", "state.pt")
 """The files from which a training continues; the last one identifies it. They hold no image."""
+LAST_UNRECORDED_RELEASE = "0.9.0"
+"""The last release that did not record itself beside a state. It can finish those of all earlier ones."""
 EARLIER_FOLDER = "earlier"
 CURVES_FOLDER = "tensorboard"
+
+
+def require_resumable(run: Path, provenance: Provenance) -> None:
+    """Refuse to begin anew where another release has left a training stopped."""
+    saved = checkpoints.peek(run / "state.pt")
+    release = json_or_empty(run / SETTINGS_FILE).get("release", LAST_UNRECORDED_RELEASE)
+    if release == __version__ or saved.get("identity") in (None, training_identity(provenance)):
+        return
+    is_unmarked = "unused_steps" not in saved  # before 0.6.0, only the lack of a model tells
+    has_model = (run.with_name("best") / DESCRIPTION_FILE).exists()
+    if (run / UNFINISHED_MARKER).exists() or (is_unmarked and not has_model):
+        raise StoreError(
+            f"{run}: an earlier release left this training stopped, and its settings or data now differ; "
+            f"emdiffuse {release} can finish it, or move this folder away to begin anew",
+            run,
+        )
 
 
 def prepare_run_folder(run: Path, provenance: Provenance) -> None:
@@ -42,11 +63,9 @@ def prepare_run_folder(run: Path, provenance: Provenance) -> None:
         kept = run / EARLIER_FOLDER / digest(saved)[:12]
         _move_state(run, kept)
         logger.warning(
-            "%s was made with other settings or data; it is kept in %s, and resumes if you return to them "
-            "(%s)",
+            "%s was made with other settings or data; it is kept in %s, and resumes if you return to them",
             run / "state.pt",
             kept,
-            EARLY_TRAINING,
         )
     if not checkpoints.saved_identity_in(run):
         for kept in sorted(run.glob(f"{EARLIER_FOLDER}/*")):

@@ -22,7 +22,6 @@ from torch import Tensor
 
 from emdiffuse.config import Model, Training
 from emdiffuse.config.removed_keys import (
-    EARLY_TRAINING,
     SINGLE_SCANS,
     STOPPED_TRAINING,
     refuse_removed_keys,
@@ -49,7 +48,12 @@ from emdiffuse.training.curve import STATS_FILE
 from emdiffuse.training.feed import batches, crops_of_step
 from emdiffuse.training.parallel import ProcessRank, process_group
 from emdiffuse.training.provenance import provenance_to_train, training_identity
-from emdiffuse.training.resuming import CURVES_FOLDER, prepare_run_folder, with_current_models
+from emdiffuse.training.resuming import (
+    CURVES_FOLDER,
+    prepare_run_folder,
+    require_resumable,
+    with_current_models,
+)
 from emdiffuse.training.starting_model import width_notices
 from emdiffuse.training.state import (
     TrainingState,
@@ -79,15 +83,19 @@ def open_run(
     if patches.facts.noisy == "hidden pixels":
         raise DataError(f"{name}: {SINGLE_SCANS}{STOPPED_TRAINING}")
     if not patches.facts.blocks:
-        raise DataError(f"{store}: an early release cut these patches, so delete them; {EARLY_TRAINING}")
+        raise DataError(
+            f"{store}: an early release cut these patches; emdiffuse 0.9.0 can finish a training on them, or "
+            "delete them to begin anew"
+        )
     require_matching_patches(patches, model)
     patches_provenance = require_provenance(patches.facts, store)
     provenance = provenance_to_train(model, name, patches_provenance, experiment)
+    folder = experiment / "run"
+    require_resumable(folder, provenance)
     model, retired_start = with_current_models(model, provenance, experiment)
     for notice in width_notices(model, name):
         logger.warning("%s", notice)
     initial = model.training.init_from
-    folder = experiment / "run"
     require_model_folder(experiment / "best", [store, *([model_folder(initial)] if initial else [])])
     require_short_path(experiment, experiment, NESTED_PATH_LENGTH)
     folder.mkdir(parents=True, exist_ok=True)

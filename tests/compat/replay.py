@@ -60,7 +60,7 @@ from emdiffuse.cli import app
 from emdiffuse.config import Sampler, read_config
 from emdiffuse.enhance.watch import MARKER_FILE
 from emdiffuse.readers import open_source
-from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.training import checkpoints
 
@@ -193,7 +193,7 @@ class Kit:
         state = (folder / "state.pt").read_bytes()
         try:
             run(*command)
-        except DataError as refusal:
+        except EmdiffuseError as refusal:
             assert "0.9.0 can finish" in str(refusal)
         kept = (*folder.rglob("state.pt"), *model.rglob("state.pt"))
         assert state in map(Path.read_bytes, kept), f"{folder}: its state is lost"

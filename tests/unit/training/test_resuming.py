@@ -6,10 +6,18 @@ from helpers import snapshot
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 from torch.utils.tensorboard import SummaryWriter
 
+from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.provenance import digest, read_provenance, stage_provenance
 from emdiffuse.training import checkpoints
 from emdiffuse.training.provenance import record_settings, training_identity
-from emdiffuse.training.resuming import CURVES_FOLDER, copy_curves, copy_states, prepare_run_folder
+from emdiffuse.training.resuming import (
+    CURVES_FOLDER,
+    copy_curves,
+    copy_states,
+    prepare_run_folder,
+    require_resumable,
+)
 
 
 def made(seed=0, steps=4):
@@ -52,11 +60,20 @@ def test_state_of_other_settings_is_kept_aside(run, log):
     assert str(kept_folder(run, made())) in log.text
 
 
-def test_state_of_an_early_release_is_kept_for_the_release_that_can_finish_it(run, log):
-    files = write_state(run, made(), identity=made().hash)
-    prepare_run_folder(run, made())
-    (kept,) = run.glob("earlier/*")
-    assert snapshot(kept) == files and "0.9.0 can finish" in log.text
+@pytest.mark.parametrize("has_marker", [True, False], ids=["0.6.0", "0.5.0"])
+def test_training_that_an_earlier_release_left_stopped_is_not_begun_anew(run, has_marker):
+    write_state(run, made(), **({"unused_steps": 0} if has_marker else {}))
+    if has_marker:
+        (run / "unfinished").touch()
+    require_resumable(run, made(seed=1))  # the user has changed a setting
+    write_json(run / "settings.json", {"made": made().as_json()})
+    require_resumable(run, made(steps=9))
+    with pytest.raises(StoreError, match=r"0\.9\.0 can finish it"):
+        require_resumable(run, made(seed=1))
+
+    (run / "unfinished").unlink(missing_ok=True)
+    write_json(run.with_name("best") / "model.json", {})
+    require_resumable(run, made(seed=1))
 
 
 def test_kept_state_returns_with_its_settings_and_the_others_stay_kept(run):
