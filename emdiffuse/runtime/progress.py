@@ -96,6 +96,11 @@ class _LogFileHandler(logging.FileHandler):
             with suppress(OSError), self._messages_file.open("a", encoding="utf-8") as file:
                 file.write(f"{json.dumps([record.levelno, text])}\n")
 
+    def handleError(self, record: logging.LogRecord) -> None:
+        """Pass over a full disk, which the command itself reports."""
+        if not isinstance(sys.exception(), OSError):
+            super().handleError(record)
+
 
 class _ProgressBar:
     """A bar that appears at its first update, ends at 100 %, and is then cleared from a terminal."""

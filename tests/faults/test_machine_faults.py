@@ -69,6 +69,16 @@ def test_full_disk_gives_one_line_error(name, room, workspace, commands, small_d
     assert not [path for path in kept if path.stat().st_size or "partial" in path.name], left
 
 
+@pytest.mark.parametrize("room", [0, 300_000])
+def test_project_on_a_full_disk_prints_no_traceback(room, workspace, commands, small_disk):
+    disk, leave = small_disk
+    run(f"init {disk}/run --raw {workspace}/scan.tif", workspace, commands).check_returncode()
+    leave(room)
+    command = ["snakemake", "--profile", "profiles/local", "--cores", "1"]
+    done = subprocess.run(command, cwd=disk / "run", env=commands, capture_output=True, text=True)
+    assert done.returncode and "is full" in done.stderr and "Traceback" not in done.stderr, done.stderr
+
+
 NO_DEVICE = ["cuda:7", "mps", "tpu", "cuda:x", ""]
 
 

@@ -11,6 +11,7 @@ from emdiffuse.config.sheet import at_their_lines, errors_at_their_lines
 from emdiffuse.config.text import read_mapping
 from emdiffuse.project.completion import Project, complete_config
 from emdiffuse.runtime.errors import EmdiffuseError, error_sentences, format_errors
+from emdiffuse.runtime.files.disks import as_user_error
 
 SAMPLES_COMMAND = (
     "`pip install --no-deps napari-quantem && emdiffuse samples` (`make demo` does so and runs it)"
@@ -94,4 +95,6 @@ def merge_configs(base: dict[str, Any], changes: dict[str, Any]) -> dict[str, An
 
 def exit_with_error(error: object) -> NoReturn:
     """Exit with one line for each error, without Snakemake's traceback."""
+    if isinstance(error, OSError):
+        error = as_user_error(error) or error
     sys.exit(format_errors(error_sentences(error)))

@@ -60,7 +60,7 @@ from emdiffuse.project.running.status.jobs import (
     with_dependents,
 )
 from emdiffuse.project.running.status.outlook import describe_outlook
-from emdiffuse.project.running.status.terminal import StageProgress, hide_routine_messages
+from emdiffuse.project.running.status.terminal import StageProgress, hide_routine_messages, spare_full_disk
 from emdiffuse.project.running.targets import check_targets
 from emdiffuse.readers.arrivals import describe_waiting, stacks_ending_at
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, escape_controls
@@ -131,6 +131,7 @@ def scheduled_run(workflow: Any, *folders: Path) -> tuple[WorkflowRun, Schedulin
         logger.addFilter(listener.keep_header)
         logger.addFilter(listener.notice_stop)
         logger.addFilter(_escape_message)
+        logger.addFilter(spare_full_disk)
         if run.invocation.deletes_outputs:  # it logs no event
             back_up_records(run.folder)
             logger.warning(DELETE_WARNING)

@@ -7,9 +7,11 @@ only messages that are known to be routine.
 
 import logging
 import re
+import shutil
 import time
 from collections import Counter
 from collections.abc import Container, Iterable
+from contextlib import suppress
 
 from snakemake.logging import logger
 from snakemake_interface_logger_plugins.common import LogEvent
@@ -37,6 +39,8 @@ ROUTINE_MESSAGES = re.compile(
 """How the routine messages begin that have no event."""
 FAILED_COMMAND = re.compile(r"RuleException:\s+Called[^\n]*\s+Command .*(-rqx| --job | short-jobs )")
 """How Snakemake reports that a command of ours has failed."""
+MIN_LOG_BYTES = 2**16
+"""Least free space at which Snakemake's log is continued."""
 MIN_LINE_SECONDS = 60
 """Least time between two lines on a stage that is not yet finished."""
 
@@ -60,6 +64,21 @@ def hide_routine_messages(own_jobs: Container[int]) -> None:
     for handler in logger.handlers:
         if isinstance(handler, logging.StreamHandler) and not isinstance(handler, logging.FileHandler):
             handler.addFilter(is_shown)
+
+
+def spare_full_disk(record: logging.LogRecord) -> bool:
+    """Keep messages from a log on a full disk, where each prints a traceback. This is a logging filter."""
+    for handler in logger.handlers:
+        if isinstance(handler, logging.FileHandler):
+            handler.addFilter(_has_room)  # it is added only once
+    return True
+
+
+def _has_room(record: logging.LogRecord) -> bool:
+    with suppress(OSError):
+        usage = shutil.disk_usage(".snakemake")
+        return usage.free > MIN_LOG_BYTES or not usage.total  # some shares state no size
+    return True
 
 
 class StageProgress:
