@@ -237,7 +237,12 @@ class Adoption:
             values["factor"] = values.pop("factors", None)
             return values | {"training.init_from": starts}
 
-        return as_keys(link), as_keys(expected)
+        recorded, current = as_keys(link), as_keys(expected)
+        start = self.project.models[name].training.init_from or ""
+        weights = self.project.models[start].weights if start in self.project.models else start
+        if recorded_link(weights, link.inputs):  # a retired version had that name
+            current["training.init_from"] = recorded["training.init_from"]
+        return recorded, current
 
     def _imported_settings(self, job: Job) -> Settings:
         folder = job.record.parent
