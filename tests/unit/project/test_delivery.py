@@ -133,6 +133,14 @@ def test_edited_export_stays_until_it_is_not_wanted_and_never_reaches_another_gr
     assert contents(WITHDRAWN) == {"a-m.tif": edited} and not (EXPORTED / "meier").exists()
 
 
+def test_store_with_an_addition_is_withdrawn_when_its_specimen_moves():
+    hand_over(in_group("meier", "ome-zarr"))
+    (EXPORTED / "meier/a-m.ome.zarr/counts.txt").write_text("17 vesicles")
+    hand_over(in_group("rossi", "ome-zarr"))
+    assert (WITHDRAWN / "a-m.ome.zarr/counts.txt").read_text() == "17 vesicles"
+    assert not list(EXPORTED.rglob("counts.txt"))
+
+
 @pytest.mark.parametrize("keeps_our_text", [True, False])
 def test_edited_page_stays_until_it_is_outdated(keeps_our_text):
     hand_over(in_group("meier"))

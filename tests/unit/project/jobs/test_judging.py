@@ -190,6 +190,13 @@ def test_lost_files_are_named_and_only_lost_results_reach_later_jobs(copied_proj
     assert causes().keys() == {"train/own", "decide/a/linear"}
 
 
+def test_later_jobs_follow_a_conversion_that_left_no_receipt_before_its_raw_data_were_lost(copied_project):
+    edit(receipt_file(RESULTS, "acquire/a"), result="earlier", token="earlier")
+    edit(receipt_file(RESULTS, "register/a"), inputs={"acquire/a": "earlier"})
+    Path("a.tif").unlink()
+    assert list(judge().due(["register/a"])) == ["register/a"]
+
+
 def test_model_stays_finished_if_a_mask_is_archived_with_the_raw_data(copied_project):
     Path("iso-mask.tif").unlink()
     assert "patches/own" in causes(), "a misspelt path must not go unnoticed"

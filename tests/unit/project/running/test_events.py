@@ -33,7 +33,7 @@ from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.config import layout
 from emdiffuse.config.shipped import SHIPPED_TASKS
-from emdiffuse.project.jobs.orders import BLOCKED, FAILED, run_batch
+from emdiffuse.project.jobs.orders import BLOCKED, FAILED, outcome, run_batch
 from emdiffuse.project.rules import AUXILIARY_RULES, RULES
 from emdiffuse.project.running import events
 from emdiffuse.project.running.folder import hold_lock, is_running
@@ -415,6 +415,17 @@ def test_member_that_succeeds_after_a_requeue_has_not_failed():
             Path(job.marker).write_text(text, encoding="utf-8")
         snakemake.log("job_finished", job_id=0)
     assert states()[:2] == ["done", "done"]
+
+
+def test_retried_batch_is_not_judged_by_the_markers_of_its_first_attempt():
+    snakemake = Snakemake("short_jobs").start()
+    snakemake.submit(0)
+    (members,) = snakemake.agenda.batches.values()
+    for job, text in zip(members, ["", FAILED, BLOCKED], strict=False):
+        Path(job.marker).write_text(text, encoding="utf-8")
+    snakemake.log("job_error", jobid=0, rule_msg=None)
+    snakemake.submit(0)
+    assert [outcome(job.marker) for job in members[:3]] == ["", None, None]
 
 
 def test_batch_ends_after_its_present_job_if_snakemake_gets_sigterm():

@@ -47,6 +47,12 @@ def test_ordinary_tissue_has_no_particles(specimen):
     assert find_particles(np.float32(specimen[0]) / 128 - 1, CPU) is None
 
 
+def test_particle_keeps_its_brightness_although_the_second_pass_hides_it():
+    scan = np.float32(NOISE + 1000 * particles("one"))[:112, :112]
+    restored = np.asarray(emdiffuse.restore(scan, "emdiffuse-n", particles="restore"))
+    assert restored[DISTANCES["one"][:112, :112] < -2].mean() == pytest.approx(1000, rel=0.05)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("layout", "options"),
