@@ -129,7 +129,7 @@ class OpenedInput:
         _, is_pixel_known = self.known
         pixel_size = min(self.size[1:]) if is_pixel_known else None
         self.survey = survey_source(raw, factor, pixel_size, has_spacing=all(self.known))
-        if has_useful_neighbours(self.survey):
+        if decision is None and has_useful_neighbours(self.survey):
             from emdiffuse.restoration.planning.stack_survey import compare_slices  # loads OpenCV and PyTorch
 
             self.survey = compare_slices(self.survey, raw, factor)
