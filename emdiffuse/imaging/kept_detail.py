@@ -103,50 +103,58 @@ class SharedDetail(NamedTuple):
         return float(excess.sum() / np.linalg.norm(excess))
 
 
-def compare_shared(
-    measured: NDArray[Any], restored: NDArray[Any], adjacent: NDArray[Any], is_compared: NDArray[np.bool_]
-) -> SharedDetail:
-    """Return what the compared cells of a slice (y, x) share with the mean of the `adjacent` slices."""
-    is_compared = is_compared & _cells(np.isfinite(adjacent)).all((2, 3))
-    before, after, beside = (_spectra(image, is_compared) for image in (measured, restored, adjacent))
-    removed = before - after / _gain(before, after, is_compared)
-    weights = _detail_weights()
-    return SharedDetail((before * beside) @ weights, (removed * beside) @ weights)
-
-
-def compare_detail(measured: NDArray[Any], restored: NDArray[Any]) -> Detail | None:
-    """Return the detail in each cell of a slice (y, x), or None if too few cells can be compared.
+class ComparedSlice:
+    """The cells of a slice (y, x), as it was measured and in a result.
 
     Padding and NaN are left out. Where only the result is NaN, the slice still helps to bound the noise.
     """
-    is_imaged = np.asarray(_cells(np.isfinite(measured) & ~fill_mask(measured)).all((2, 3)))
-    is_compared = is_imaged & _cells(np.isfinite(restored)).all((2, 3))
-    if is_compared.sum() < MIN_CELLS:
-        return None
-    before, after = _spectra(measured, is_imaged), _spectra(restored, is_compared)
-    squares = before * before
-    weights = _detail_weights()
-    power = squares @ weights
-    if not power[is_compared].any():
-        return None
-    lost = power - (before * after) @ weights / _gain(before, after, is_compared)
-    noise = _noise_bound(squares, is_imaged) @ (weights @ _bands()[:, :RING_COUNT])
-    return Detail(*np.where(is_compared, [power, lost, noise], 0))
+
+    def __init__(self, measured: NDArray[Any], restored: NDArray[Any]) -> None:
+        self._is_imaged = _whole_cells(np.isfinite(measured) & ~fill_mask(measured))
+        self._is_compared = self._is_imaged & _whole_cells(np.isfinite(restored))
+        self._before = _spectra(measured, self._is_imaged)
+        after = _spectra(restored, self._is_compared)
+        self._removed = self._before - after / _gain(self._before, after, self._is_compared)
+
+    def detail(self) -> Detail | None:
+        """Return the detail in each cell, or None if too few cells can be compared."""
+        if self._is_compared.sum() < MIN_CELLS:
+            return None
+        squares = self._before * self._before
+        weights = _detail_weights()
+        power = squares @ weights
+        if not power[self._is_compared].any():
+            return None
+        lost = (self._before * self._removed) @ weights
+        noise = _noise_bound(squares, self._is_imaged) @ (weights @ _bands()[:, :RING_COUNT])
+        return Detail(*np.where(self._is_compared, [power, lost, noise], 0))
+
+    def shared_with(self, adjacent: NDArray[Any]) -> SharedDetail:
+        """Return what the cells share with the mean of the `adjacent` slices."""
+        beside = _spectra(adjacent, self._is_compared & _whole_cells(np.isfinite(adjacent)))
+        weights = _detail_weights()
+        return SharedDetail((self._before * beside) @ weights, (self._removed * beside) @ weights)
 
 
 def _cells(image: NDArray[Any]) -> NDArray[Any]:
-    """Return the whole cells (row, column, y, x) of an image."""
+    """Return the whole cells (row, y, column, x) of an image."""
     rows, columns = (side // CELL_SIDE for side in image.shape)
-    whole = image[: rows * CELL_SIDE, : columns * CELL_SIDE]
-    return whole.reshape(rows, CELL_SIDE, columns, CELL_SIDE).swapaxes(1, 2)
+    return image[: rows * CELL_SIDE, : columns * CELL_SIDE].reshape(rows, CELL_SIDE, columns, CELL_SIDE)
+
+
+def _whole_cells(mask: NDArray[np.bool_]) -> NDArray[np.bool_]:
+    """Return which cells lie wholly within a mask."""
+    strips = np.asarray(_cells(mask).all(1))  # one axis at a time is several times as fast
+    return np.asarray(strips.all(2))
 
 
 def _spectra(image: NDArray[Any], is_valid: NDArray[np.bool_]) -> Floats:
     """Return the coefficients (row, column, coefficient) of the valid cells, and 0 for the others."""
-    cells = _cells(image).astype(np.float64, order="C")
+    cells = _cells(image).swapaxes(1, 2).astype(np.float64, order="C")
     cells[~is_valid] = 0
     basis = cosine_basis()
-    return np.asarray(basis @ cells @ basis.T.copy()).reshape(*is_valid.shape, -1)
+    along_y = (basis @ cells).reshape(-1, CELL_SIDE)
+    return np.asarray(along_y @ basis.T).reshape(*is_valid.shape, CELL_SIDE**2)
 
 
 def _gain(before: Floats, after: Floats, is_compared: NDArray[np.bool_]) -> float:

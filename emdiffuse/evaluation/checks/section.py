@@ -24,7 +24,7 @@ from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.boxes import slice_around
 from emdiffuse.evaluation.checks.erased_patch import MAX_KEPT_IN_FOG, ErasedPatch, find_erased_patch
 from emdiffuse.evaluation.verdict import format_percent
-from emdiffuse.imaging.kept_detail import CELL_SIDE, Detail, SharedDetail, compare_detail, compare_shared
+from emdiffuse.imaging.kept_detail import CELL_SIDE, ComparedSlice, Detail, SharedDetail
 from emdiffuse.restoration.planning.probes import ProbeWindow
 
 REGION_SIDE = 96
@@ -68,12 +68,13 @@ class RestoredSection:
     patch: ErasedPatch | None = field(init=False, default=None)
 
     def __post_init__(self) -> None:
-        self.cells = compare_detail(self.measured, self.restored)
+        compared = ComparedSlice(self.measured, self.restored)
+        self.cells = compared.detail()
         if self.cells is None:
             return
         self.patch = find_erased_patch(self.measured, self.cells)
         if self.adjacent is not None:
-            shared = compare_shared(self.measured, self.restored, self.adjacent, self.cells.power > 0)
+            shared = compared.shared_with(self.adjacent)
             if shared.power.sum() > MIN_SHARED * self.whole.power:
                 self.shared = shared
 

@@ -5,9 +5,13 @@ import pytest
 from scipy.ndimage import gaussian_filter
 from scipy.signal import lfilter
 
-from emdiffuse.imaging.kept_detail import Detail, compare_detail, compare_shared
+from emdiffuse.imaging.kept_detail import ComparedSlice, Detail
 
 SHAPE = (256, 256)
+
+
+def compare_detail(measured, restored):
+    return ComparedSlice(measured, restored).detail()
 
 
 def random_field(seed, sigma=0.0):
@@ -73,8 +77,7 @@ def test_shared_detail_is_measured_whatever_the_noise(kept):
     coarse = 128 + 100 * random_field(0, 12)
     fine, noise = 20 * random_field(1, 1.5), 20 * random_field(3, 0.8)
     adjacent = coarse + fine + 20 * random_field(4, 0.8)
-    everywhere = np.ones((16, 16), bool)
-    shared = compare_shared(coarse + fine + noise, coarse + kept * fine + noise, adjacent, everywhere)
+    shared = ComparedSlice(coarse + fine + noise, coarse + kept * fine + noise).shared_with(adjacent)
     assert shared.kept == pytest.approx(kept, abs=0.1)
 
 
@@ -99,10 +102,11 @@ def test_loss_is_found_in_its_cells_and_missing_pixels_are_left_out():
 
 def test_evidence_of_a_loss_grows_with_the_root_of_the_area():
     fine = 20 * random_field(1, 1.5)
-    slices = 128 + 100 * random_field(0, 12) + np.stack([fine, 0.5 * fine, fine])
-    quarter = np.zeros((16, 16), bool)
-    quarter[:8, :8] = True
-    small, large = (compare_shared(*slices, cells) for cells in (quarter, np.ones_like(quarter)))
+    measured, restored = 128 + 100 * random_field(0, 12) + np.stack([fine, 0.5 * fine])
+    small, large = (
+        ComparedSlice(measured[part], restored[part]).shared_with(measured[part])
+        for part in (np.s_[:128, :128], np.s_[:])
+    )
     assert large.evidence_of_loss(0.2) == pytest.approx(2 * small.evidence_of_loss(0.2), rel=0.2)
     assert large.evidence_of_loss(0.8) < 0 < large.evidence_of_loss(0.2)
 
