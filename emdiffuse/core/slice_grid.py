@@ -176,11 +176,19 @@ class SliceGrid:
 
     def integration_weights(self, real: int) -> tuple[int, NDArray[np.float64]]:
         """Return the first output slice that a real slice integrates over, and the weights from there on."""
-        begin = self.start(real)  # output slice z extends from z to z + 1
-        end = begin + self.slab_depth(real)
-        zs = range(floor(begin), min(ceil(end), self.length))
-        weights = [min(z + 1.0, float(end)) - max(float(z), float(begin)) for z in zs]
-        return zs.start, np.array(weights) / sum(weights)
+        if real not in self._weight_cache:
+            begin = self.start(real)  # output slice z extends from z to z + 1
+            end = begin + self.slab_depth(real)
+            zs = range(floor(begin), min(ceil(end), self.length))
+            overlaps = [min(z + 1.0, float(end)) - max(float(z), float(begin)) for z in zs]
+            self._weight_cache[real] = zs.start, overlaps
+        first, overlaps = self._weight_cache[real]
+        return first, np.array(overlaps) / sum(overlaps)
+
+    @cached_property
+    def _weight_cache(self) -> dict[int, tuple[int, list[float]]]:
+        """The cache of `integration_weights`, because fractions are slow."""
+        return {}
 
     def real(self, z: int) -> int | None:
         """Return the real slice at output slice z, or None if z is generated."""

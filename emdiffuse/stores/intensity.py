@@ -296,12 +296,17 @@ def particle_mask(plane: NDArray[Any], scaling: IntensityScaling) -> NDArray[np.
     and keep their measured values. Single extreme pixels are not included, as they are detector defects.
     """
     with np.errstate(over="ignore", invalid="ignore"):
+        if _is_moderate(to_network_units([[plane.min(), plane.max()]], scaling)):
+            return np.zeros(plane.shape, np.bool_)
         outliers = np.abs(to_network_units(plane, scaling)) > MAX_NETWORK_INPUT
-    if not outliers.any():
-        return outliers
     from emdiffuse.imaging.morphology import dilate, remove_specks  # loads OpenCV
 
     return dilate(remove_specks(outliers), 1) & outliers
+
+
+def _is_moderate(scaled: NDArray[np.float32]) -> bool:
+    """Return whether values in network units have no NaN, and none beyond `MAX_NETWORK_INPUT`."""
+    return bool(scaled.min(initial=0) >= -MAX_NETWORK_INPUT and scaled.max(initial=0) <= MAX_NETWORK_INPUT)
 
 
 def network_input(
@@ -318,10 +323,10 @@ def network_input(
     """
     with np.errstate(over="ignore", invalid="ignore"):
         scaled = to_network_units(values, scaling)
+    if not hides_fill and _is_moderate(scaled):
+        return scaled
     magnitude = np.abs(scaled)
     hidden = ~(magnitude <= MAX_NETWORK_INPUT)  # the negation also catches NaN
-    if not (hides_fill or hidden.any()):
-        return scaled
     padding = np.stack([fill_mask(plane) for plane in np.asarray(values)])
     padding &= (magnitude > 1) if hides_fill else hidden
     hidden |= padding

@@ -128,9 +128,10 @@ def erased_tissue(
     scan, restored = _as_measured(scan, restored, scale)
     cells = _cell_powers(scan, restored)
     typical = typical or _typical_cell(cells, cells.loss[0].numel(), has_neighbours)
-    ratios = pool_powers(cells.scan) / typical.power
+    powers, losses = pool_powers(torch.cat([cells.scan, cells.loss])).chunk(2)
+    ratios = powers / typical.power
     level = _noise_level(ratios[-1].clamp(min=1)) if is_tight else _level_in_mosaic(ratios)
-    excess = pool_powers(cells.loss) / (typical.loss * level)
+    excess = losses / (typical.loss * level)
     if is_tight:
         gains = (_coarse_fractions(excess, typical) * _is_clear_of_resin(cells, typical)).nan_to_num(0)
     else:
@@ -162,7 +163,7 @@ def _typical_cell(cells: CellPowers, slice_cells: int, has_neighbours: bool) -> 
 
     Only a small slice may be all dense tissue, and its neighbours would tell that from a coarse grain.
     """
-    powers, losses = pool_powers(cells.scan), pool_powers(cells.loss)
+    powers, losses = pool_powers(torch.cat([cells.scan, cells.loss])).chunk(2)
     is_usable = has_noise(powers[-1].where(_representative_cells(cells), torch.nan))
     powers, losses = (each.where(is_usable, torch.nan).flatten(1) for each in (powers, losses))
     power = powers.nanquantile(0.5, 1)[:, None, None]
@@ -258,7 +259,8 @@ def _has_structure(cells: CellPowers) -> Tensor:
 
     Resin can exceed the typical loss too, because only there does a denoiser recognise very coarse noise.
     """
-    return _ramp(pool_powers(cells.left)[0] / (pool_powers(cells.removed)[0] + EPSILON), STRUCTURE_RANGE)
+    left, removed = pool_powers(torch.stack([cells.left[0], cells.removed[0]]))
+    return _ramp(left / (removed + EPSILON), STRUCTURE_RANGE)
 
 
 def _ramp(values: Tensor, limits: tuple[float, float]) -> Tensor:

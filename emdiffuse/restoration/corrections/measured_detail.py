@@ -32,32 +32,28 @@ FINE_STRUCTURE_RAMP = (0.43, 0.92)
 """Kept fractions between which the share of the next band rises from 0 to 1. Noise reaches the first."""
 
 
-def measured_detail(residual: Tensor, average: Tensor, where: ReturnedDetail) -> Tensor:
-    """Return the part (y, x) of a slice's residual that is added back."""
-    removed = _fine_bands(residual)
+def measured_detail(residuals: Tensor, averages: Tensor, where: ReturnedDetail) -> Tensor:
+    """Return the part of the residuals (n, y, x) of some slices that is added back."""
     if where == "evenly":
-        return removed[0] * EVEN_SHARES[0] + removed[1] * EVEN_SHARES[1]
-    finest, fine = _structure_fraction(_fine_bands(average), removed)
+        finest, fine = _fine_bands(residuals)
+        return finest * EVEN_SHARES[0] + fine * EVEN_SHARES[1]
+    bands = _fine_bands(torch.cat([residuals, averages]))  # together, so that a GPU gets fewer calls
+    removed_power, kept_power = _blur(bands * bands, WINDOW_STEPS).chunk(2, 1)
+    finest_kept, fine_kept = (kept_power / (kept_power + removed_power)).nan_to_num_(0)  # 0 where it is blank
     low, high = FINE_STRUCTURE_RAMP
-    fine_share = ((fine - low) / (high - low)).clamp_(0, 1)
-    return removed[0] * (finest * FINEST_STRUCTURE_SHARE) + removed[1] * fine_share
+    fine_share = ((fine_kept - low) / (high - low)).clamp_(0, 1)
+    finest, fine = bands[:, : len(residuals)]
+    return finest * (finest_kept * FINEST_STRUCTURE_SHARE) + fine * fine_share
 
 
-def _structure_fraction(kept: Tensor, removed: Tensor) -> Tensor:
-    """Return the fraction (band, y, x) of the local power that the result has kept."""
-    kept_power = _blur(kept * kept, WINDOW_STEPS)
-    removed_power = _blur(removed * removed, WINDOW_STEPS)
-    return (kept_power / (kept_power + removed_power)).nan_to_num_(0)  # blank regions have no power
-
-
-def _fine_bands(image: Tensor) -> Tensor:
-    """Return the two fine bands (2, y, x) of an image."""
-    smooth = _blur(image[None], FINEST_STEPS)
-    return torch.cat([image - smooth, smooth - _blur(smooth, FINE_STEPS)])
+def _fine_bands(images: Tensor) -> Tensor:
+    """Return the two fine bands (2, n, y, x) of some images."""
+    smooth = _blur(images, FINEST_STEPS)
+    return torch.stack([images - smooth, smooth - _blur(smooth, FINE_STEPS)])
 
 
 def _blur(images: Tensor, steps: tuple[int, ...]) -> Tensor:
-    """Apply binomial filters to images (n, y, x); they reach as far as the sum of their steps."""
+    """Apply binomial filters to images; they reach as far as the sum of their steps."""
     for step in steps:
         images = binomial_filter(images, step)
     return images

@@ -126,7 +126,7 @@ class _Assembly:
         self.passthrough = PassthroughPixels(plan, volume, yx_box)
         self._particles = lru_cache(maxsize=1)(self.passthrough.particles_of)
         self.fades = Fades.of(plan, volume, yx_box)
-        self._residuals: dict[int, Tensor | None] = {}  # of the last range, as the next one shares some
+        self._residuals: dict[int, Tensor] = {}  # of the last range, as the next one shares some
 
     def output(self, name: str, zs: slice) -> NDArray[Any]:
         """Return slices of the output called `name`."""
@@ -261,45 +261,61 @@ class _Assembly:
         values = self._estimate(padded)
         estimate = values[relative_to((zs,), (padded,))]
         correction = torch.zeros_like(estimate)
-        # Spread the residual of each thick slice over the output slices nearby, in the fractions of its
-        # profile.
-        earlier, self._residuals = self._residuals, {}
-        for z in contributing_thick_slices(grid, zs):
-            first, weights = grid.integration_weights(z)
-            section = values[first - padded.start :][: len(weights)]
-            residual = earlier[z] if z in earlier else self._residual(z, section, weights)
-            self._residuals[z] = residual
-            if residual is None:
-                continue
+
+        # Spread the residual of each thick slice over the output slices nearby, by its profile.
+        slices = contributing_thick_slices(grid, zs)
+        new = [z for z in slices if z not in self._residuals]
+        known = self._residuals | self._returned_residuals(new, values, padded.start)
+        self._residuals = {z: known[z] for z in slices if z in known}
+        for z, residual in self._residuals.items():
             start, fractions = smooth_profile(grid, z)
-            for output, fraction in enumerate(fractions.tolist(), start):
-                if zs.start <= output < zs.stop:
-                    correction[output - zs.start].add_(fraction * residual)
+            reached = intersect((zs,), (slice(start, start + len(fractions)),))
+            outputs = correction[relative_to(reached, (zs,))]
+            fractions = fractions[reached[0].start - start :][: len(outputs), None, None]
+            for part, factors in _in_batches(outputs, _to_device_of(outputs, fractions)):
+                part.add_(factors * residual)
         return correction.add_(estimate)
 
-    def _residual(self, z: int, section: Tensor, weights: NDArray[np.float64]) -> Tensor | None:
-        """Return what is added back of a thick slice minus the average of its output slices, if anything.
+    def _returned_residuals(self, slices: Sequence[int], values: Tensor, start: int) -> dict[int, Tensor]:
+        """Return what is added back of each thick slice minus the average of its output slices, if anything.
 
-        * section: the output slices (z, y, x) that the thick slice covers.
-        * weights: their weights in the average.
+        `values` are the output slices (z, y, x) from `start` on.
         """
-        consistency = self._pixel_verdicts(z).consistency()
-        returned_detail = self.plan.returned_detail if consistency.min() < 1 else None
-        if not (consistency.any() or returned_detail):
-            return None
-        terms = (weight * image for weight, image in zip(weights.tolist(), section, strict=True))
-        average = reduce(torch.add, terms)
+        residuals = {}
+        distrusted = {}
+        for z in slices:
+            consistency = self._pixel_verdicts(z).consistency()
+            returns_detail = self.plan.returned_detail and consistency.min() < 1
+            if consistency.any() or returns_detail:
+                residual, average = self._residual(z, values, start)
+                trust = _to_device_of(values, consistency)
+                residuals[z] = residual * trust
+                if returns_detail:
+                    distrusted[z] = residual, average, trust.expand_as(residual)
+
+        # Where a slice is not trusted, only some of its fine detail is returned.
+        if distrusted and self.plan.returned_detail:
+            stacks = map(torch.stack, zip(*distrusted.values(), strict=True))
+            details = []
+            for residual, average, trust in _in_batches(*stacks):
+                details += measured_detail(residual, average, self.plan.returned_detail).mul_(1 - trust)
+            for z, detail in zip(distrusted, details, strict=True):
+                residuals[z].add_(detail)
+        return residuals
+
+    def _residual(self, z: int, values: Tensor, start: int) -> tuple[Tensor, Tensor]:
+        """Return a thick slice minus the average of its output slices, and that average."""
+        assert isinstance(self.grid, SliceGrid)
+        first, weights = self.grid.integration_weights(z)
+        section = values[first - start :][: len(weights)]
+        average = reduce(torch.add, section * _to_device_of(section, weights[:, None, None]))
         measured = read_without_flicker(self.plan, self.volume, z, self.yx_box)
         residual = (_to_device_of(section, measured) - average).nan_to_num_(0)  # NaN would spread
         _, particles = self._particles(z)  # these are copied, and would cast a halo
         hidden = particles | unmeasured_mask(self.plan, self.volume, z, self.yx_box)
         if hidden.any():
             residual.masked_fill_(upload(hidden, section.device), 0)
-        trust = _to_device_of(section, consistency)
-        if not returned_detail:
-            return residual.mul_(trust)
-        detail = measured_detail(residual, average, returned_detail)
-        return residual.mul_(trust).add_(detail.mul_(1 - trust))
+        return residual, average
 
     def _faded_runs(
         self, fade: Fade | None, like: Tensor, zs: slice
@@ -378,6 +394,12 @@ def _indices(side: slice) -> range:
     return range(side.start, side.stop)
 
 
+def _in_batches(*stacks: Tensor) -> Iterator[tuple[Tensor, ...]]:
+    """Yield stacks whole for a GPU, which wants few calls, and slice by slice for a CPU's cache."""
+    step = 1 if stacks[0].is_cpu else len(stacks[0])
+    return zip(*(stack.split(step) for stack in stacks), strict=True)
+
+
 def _to_device_of(tensor: Tensor, array: NDArray[Any]) -> Tensor:
     """Return an array as a float32 tensor on the device of another."""
     return upload(np.asarray(array, np.float32), tensor.device)
@@ -393,8 +415,7 @@ def to_intensities(values: Tensor, scaling: IntensityScaling) -> Tensor:
     """Map slices (z, y, x) from network units to intensities in place."""
     linear_maps = np.stack([scaling.sign * scaling.span / 2, scaling.low]).reshape(2, -1, 1, 1)
     gains, lows = _to_device_of(values, linear_maps)
-    step = 1 if values.is_cpu else len(values)  # a single slice stays in a CPU's cache
-    for images, gain, low in zip(values.split(step), gains.split(step), lows.split(step), strict=True):
+    for images, gain, low in _in_batches(values, gains, lows):
         images.add_(scaling.sign).mul_(gain).add_(low)
     return values
 

@@ -86,19 +86,20 @@ class RemovalProbes:
         for (y, along_y), (x, along_x) in product(*map(self._blocks, sides, self.shape, strict=True)):
             typical = self._typical.get((*slices, y, x, view), partial(self._measure, slices, (y, x), view))
             typicals.append(typical)
-            maps.append(view.convert_map(along_y.outer(along_x)) * typical.power.isfinite().all())
+            weight = np.outer(along_y, along_x) * np.isfinite(typical.power.numpy()).all()
+            maps.append(view.convert_map(torch.from_numpy(weight)))
         weights = torch.stack(maps)[:, None] / sum(maps)
         *fields, _ = zip(*typicals, strict=True)
         power, loss, least_returned = ((weights * torch.stack(field).nan_to_num()).sum(0) for field in fields)
         return TypicalCell(power, loss, least_returned, offset[::-1] if view.transposed else offset)
 
-    def _blocks(self, side: slice, length: int) -> Iterator[tuple[slice, Tensor]]:
+    def _blocks(self, side: slice, length: int) -> Iterator[tuple[slice, NDArray[np.float32]]]:
         """Yield the blocks along an axis that reach a range of pixels, with their weights in its cells."""
-        centres = torch.arange(side.start, side.stop, self.cell) + self.cell / 2
+        centres = np.arange(side.start, side.stop, self.cell, np.float32) + self.cell / 2
         count = 1 if self.is_one_tile else round(length / self.cell / BLOCK_CELLS)
         for block in self._divide(slice(0, length), count):
-            depth = torch.minimum(centres - block.start, block.stop - centres) / self.cell
-            weights = (depth / FADE_CELLS + 0.5).clamp(0, 1)
+            depth = np.minimum(centres - block.start, block.stop - centres) / self.cell
+            weights = (depth / FADE_CELLS + 0.5).clip(0, 1)
             if weights.any():
                 yield block, weights
 

@@ -8,7 +8,7 @@ import torch
 from scipy.ndimage import gaussian_filter
 
 import emdiffuse
-from emdiffuse.restoration.corrections.measured_detail import measured_detail
+from emdiffuse.restoration.corrections import measured_detail as module
 
 FACTOR = 4
 INSTRUMENTS = ["sbf-sem", "serial-sections"]
@@ -24,6 +24,10 @@ def restore(slices=SLICES, instrument="serial-sections", **settings):
 
 def averages(volume):
     return np.asarray(volume, float).reshape(-1, FACTOR, *volume.shape[1:]).mean(1)
+
+
+def measured_detail(residual, average, where):
+    return module.measured_detail(residual[None], average[None], where)[0]
 
 
 def returned_share(detail, residual):
