@@ -23,9 +23,11 @@ Conventions
 
 import difflib
 import json
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from fractions import Fraction
-from functools import lru_cache
+from functools import cache, lru_cache
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -501,11 +503,21 @@ def _suggest_model(name: str) -> str:
     return f"; give a folder with a {DESCRIPTION_FILE}, or a pretrained model: {', '.join(SHIPPED_TASKS)}"
 
 
+_READ_FILE: ContextVar[Callable[[Path], bytes]] = ContextVar("read_file", default=read_regular_file)
+
+
+@contextmanager
+def descriptions_read_once() -> Iterator[None]:
+    """Read each ``model.json`` only once within a block, during which no model is written."""
+    with _READ_FILE.set(cache(read_regular_file)):
+        yield
+
+
 def read_description(directory: PathLike) -> ModelDescription:
     """Read ``model.json``."""
     path = Path(directory) / DESCRIPTION_FILE
     try:
-        text = read_regular_file(path)
+        text = _READ_FILE.get()(path)
     except OSError as error:
         if isinstance(error, FileNotFoundError) and (message := unfinished_training_message(Path(directory))):
             raise ModelError(message, path) from None
