@@ -65,6 +65,11 @@ class Improvement(NamedTuple):
         return self.decibels > max(self.error, MIN_GAIN_DB)
 
     @property
+    def lower_end(self) -> float:
+        """The gain to state for a winner, in dB. Being selected by its score, it gains less elsewhere."""
+        return self.decibels - self.error
+
+    @property
     def reversed(self) -> Improvement:
         """The gain of the other model."""
         return Improvement(-self.decibels, self.error)
@@ -92,7 +97,10 @@ class Measurement(NamedTuple):
         gain, error = self.gain
         amount = f"{abs(gain):.2f} ± {error:.2f}" if isfinite(error) else f"about {abs(gain):.2f}"
         direction = "better" if gain > 0 else "worse"
-        text = f"{amount} dB {direction} than {self.baseline} on {self.data}{CAVEATS[self.reference]}"
+        comparison = f"dB {direction} than {self.baseline} on {self.data}{CAVEATS[self.reference]}"
+        text = f"{amount} {comparison}"
+        if self.gain.is_clear:
+            text = f"{self.gain.lower_end:.2f} {comparison}, by the lower end of {amount} dB"
         if self.samples.is_clear:
             text += f"; its samples were {self.samples.decibels:.2f} dB better (CRPS)"
         return text

@@ -39,7 +39,7 @@ from emdiffuse.config import Model, Restoration, Sampler, Tiling
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.metrics.left_out import error_block_means, leave_out_grids
-from emdiffuse.imaging.noise import haar_noise
+from emdiffuse.imaging.noise import EPSILON, haar_noise
 from emdiffuse.imaging.shared_noise import noise_variance
 from emdiffuse.imaging.slabs import slab_depth
 from emdiffuse.imaging.tuning import best_sigmas
@@ -56,6 +56,8 @@ from emdiffuse.training.validation import crps
 
 MAX_NOISE_FRACTION = 0.9
 """Largest fraction of an error against noisy pixels that is attributed to their (uncertain) noise level."""
+MAX_NOISE_TRIALS = 4
+"""Number of trials in which the noise that two denoisers keep is compared."""
 
 
 class BlockScores(NamedTuple):
@@ -161,6 +163,22 @@ def region_trials(regions: Sequence[HeldOutRegion], model: Model, folder: Path) 
 def with_target_noise(trial: HeldOutTrial) -> HeldOutTrial:
     """Return the trial of a pair whose target is a noisy scan, with the variance of that noise."""
     return replace(trial, noise=noise_variance(trial.input.array[:, :, :][0], trial.truth[0]), is_pair=True)
+
+
+def kept_share(trained: RestorationModel, start: RestorationModel, trials: Sequence[HeldOutTrial]) -> float:
+    """Return how much more of the finest variation of its input one denoiser keeps than another."""
+    shares = []
+    for trial in trials[:MAX_NOISE_TRIALS]:
+        change = trial.restore(trained, Sampler()) - trial.restore(start, Sampler())
+        scan = trial.input.array[:, :, :].astype(float)
+        fine_change, fine_scan = (image - gaussian_filter(image, 1, axes=(1, 2)) for image in (change, scan))
+        shares.append(np.mean(fine_change * fine_scan) / max(np.mean(fine_scan**2), EPSILON))
+    return float(np.median(shares))
+
+
+def without_input_share(trial: HeldOutTrial, share: float) -> HeldOutTrial:
+    """Return the trial of a pair whose target is assumed to hold a `share` of the input, without that."""
+    return replace(trial, truth=(trial.truth - share * trial.input.array[:, :, :]) / (1 - share))
 
 
 def trials_along_z(regions: Sequence[HeldOutRegion], folder: Path) -> Iterator[HeldOutTrial]:

@@ -61,11 +61,13 @@ from emdiffuse.training.choice import MIN_GAIN_DB, Improvement, Measurement, Wei
 from emdiffuse.training.comparison import (
     BlockScores,
     interpolation_scores,
+    kept_share,
     region_trials,
     restoration_scores,
     sample_errors,
     trials_along_z,
     with_target_noise,
+    without_input_share,
 )
 from emdiffuse.training.convergence import assess_convergence
 from emdiffuse.training.feed import draw_batch
@@ -82,7 +84,9 @@ REVERSE_SAMPLER = DefaultSampler(name="ddim", steps=4)
 
 MAX_FILTER_COST_DB = 0.1
 """A denoiser keeps the filter that preserves periodic structure, unless that costs at least this many dB."""
-
+MIN_KEPT_SHARE = 0.04
+"""Share of the input's noise from which a denoiser keeps clearly more of it than its starting model."""
+KEEPS_NOISE = "it only keeps more noise, as if each target were an average that includes its input"
 
 NOISE_SAMPLE_COUNT = 1000
 """Number of training images whose noise is measured."""
@@ -163,7 +167,7 @@ def _compared(trained: TrainedModel, run: TrainingRun, work: Path) -> TrainedMod
     deficit = round(-gain.decibels, 2) if -gain.decibels > MIN_GAIN_DB else None
     outcome = f"{deficit:.2f} dB worse" if deficit else NO_CLEAR_WIN
     if deficit is None and gain.is_clear:
-        outcome = f"{gain.decibels:.2f} dB better"
+        outcome = f"{gain.lower_end:.2f} dB better"
     return _with_verdict(kept, f"{outcome} than {pretrained} on its held-out data", deficit)
 
 
@@ -232,7 +236,22 @@ class _ModelComparison:
         gain = scores.gain_over(self._scores(self.start))
         if self.patches.facts.lateral:
             return trained.description, self._choose_along_z(trained, gain)
-        return trained.description, self._choose(trained, self._measurement(gain))
+        return trained.description, self._choose(trained, self._without_kept_noise(trained, gain))
+
+    def _without_kept_noise(self, trained: RestorationModel, gain: Improvement) -> Measurement:
+        """Return the gain of a model, less what it may owe to noise that targets share with their inputs."""
+        measurement = self._measurement(gain)
+        has_targets = self.patches.facts.measured and measurement.reference == "measured"
+        if not (self.model.task == "emdiffuse-n" and self.trials and has_targets and gain.is_clear):
+            return measurement
+        share = kept_share(trained, self.start, self.trials)
+        if share < MIN_KEPT_SHARE:
+            return measurement
+        trials = [without_input_share(trial, share) for trial in self.trials]
+        remaining = restoration_scores(trained, trials).gain_over(restoration_scores(self.start, trials))
+        if remaining.is_clear:
+            return measurement._replace(gain=min(gain, remaining))
+        return measurement._replace(fault=KEEPS_NOISE)
 
     def _choose(self, trained: RestorationModel, measurement: Measurement) -> WeightsChoice:
         """Add any fault and the gain of the samples to the measurement of the mean, and choose."""

@@ -82,12 +82,15 @@ def finish(tmp_path, monkeypatch):
     """Return a function that finishes a run whose best weights are all 0.5, and returns what is written.
 
     Its keywords are the scores of the models in dB, by the names of their folders. The trained model gains
-    `samples` dB in its samples, and `along_z` dB on left-out slices.
+    `samples` dB in its samples, and `along_z` dB on left-out slices. It keeps a `share` more of the input's
+    noise, and gains `freed` dB against targets without that share.
     """
 
-    def run_finish(run, shipped_name="shipped", samples=0, along_z=None, **decibels):
+    def run_finish(run, shipped_name="shipped", samples=0, along_z=None, share=0, freed=None, **decibels):
         def scores(model, trials):
             assert not (run.folder / "comparison/left by a kill").exists()
+            if "freed" in trials:
+                return scores_of(freed * is_trained(model))
             if trials == ["along z"]:
                 return scores_of(along_z * is_trained(model))
             if decibels[model.directory.name] is None:
@@ -99,6 +102,8 @@ def finish(tmp_path, monkeypatch):
         monkeypatch.setattr(result, "shipped_model_for", lambda task: str(tmp_path / shipped_name))
         monkeypatch.setattr(result, "restoration_scores", scores)
         monkeypatch.setattr(result, "sample_errors", lambda m, _: scores_of(samples * is_trained(m)).errors)
+        monkeypatch.setattr(result, "kept_share", lambda *_: share)
+        monkeypatch.setattr(result, "without_input_share", lambda *_: "freed")
         if along_z is not None:
             monkeypatch.setattr(result, "trials_along_z", lambda *_: ["along z"])
         weights = run.state.average.state_dict()
@@ -155,7 +160,7 @@ def test_filter_for_lattices_is_written_with_the_weights(run_of, finish):
     [
         ({}, 0, 1, True, "samples were 1.00 dB better"),
         ({}, 1, -1, False, "samples were worse"),
-        ({"training": {"mean_share": 1}}, 1, -1, True, "1.00 ± 0.00 dB better"),  # it trains no sampler
+        ({"training": {"mean_share": 1}}, 1, -1, True, "1.00 dB better"),  # it trains no sampler
         (SIMULATED, -0.01, 0, True, "regions of single images"),
         ({"training": {"uncertainty_share": 1}}, 1, 0, False, "only the uncertainty"),
     ],
@@ -165,6 +170,13 @@ def test_weights_are_kept_if_their_mean_or_their_samples_gain_and_neither_loses(
 ):
     written = finish(run_of(start={}, **keys), "start", samples, trained=20 + mean, start=20)
     assert written.kept_step == 2 * is_kept and words in written.sentences[1]
+
+
+@pytest.mark.parametrize(("share", "freed", "gain"), [(0.01, -1, 1), (0.1, 0.5, 0.5), (0.1, -0.1, 0)])
+def test_denoiser_that_keeps_more_noise_must_also_win_without_it(run_of, finish, share, freed, gain):
+    written = finish(run_of(start={}), "start", share=share, freed=freed, trained=21, start=20)
+    assert written.gain == pytest.approx(gain)
+    assert ("only keeps more noise" in written.sentences[1]) == (not gain)
 
 
 @pytest.mark.parametrize(
