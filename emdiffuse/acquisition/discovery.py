@@ -10,7 +10,7 @@ a file, store or URL    one
 a folder or a pattern   one stack, if its files are consecutive slices; otherwise one for each file
                         stores, NIfTI files and each detector of TIA are taken apart from the others
 several files           those of the pattern that the shell has expanded
-the same, with frames   one for each stack of frames; single images are the frames of one field
+the same, with frames   one for each stack of frames, and each image beside them; or else one field
 a folder of subfolders  those of each subfolder
 a folder of pairs       the pairs, if the command can train on them
 ======================  ===========================================================================
@@ -29,6 +29,7 @@ from emdiffuse.acquisition.frames.sources import count_frames, open_combined
 from emdiffuse.config.extensions import format_of_file
 from emdiffuse.config.reading import DEFAULT_READING, Reading
 from emdiffuse.config.sources import SLICE_NUMBER_WILDCARD, matching_files, parse_source, without_wildcards
+from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE
 from emdiffuse.decision.request import Request
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.base import Source
@@ -74,6 +75,8 @@ class DiscoveryOptions:
       from an option.
     * explicit: whether the option states the kind directly, as an instrument does, rather than implying it,
       as a slice spacing does.
+    * is_cubic: whether the voxels are stated to be cubes. Numbered files then count as slices, unless they
+      are clean and yet unrelated: a single number may be meant as the pixel size of separate images.
     * results: whether the user has asked for "one" result, or for one for "each" file.
     * reading, repair, canvas: how a stack is opened; see `open_source`.
     * any_names: whether files may be stacked whatever their names; this is `images` of `open_source`.
@@ -83,6 +86,7 @@ class DiscoveryOptions:
 
     kind: Literal["volume", "images"] | None = None
     explicit: bool = False
+    is_cubic: bool = False
     results: ResultGrouping = None
     reading: Reading = DEFAULT_READING
     repair: bool = False
@@ -100,9 +104,8 @@ class DiscoveryOptions:
         # one.
         names_gap_filler = model is not None and request.model_named and model.fills_gaps
         explicit = bool(request.instrument or names_gap_filler)
-        size = request.voxel_size
-        is_anisotropic = size and size[0] not in (None, size[1])
-        has_spacing = is_anisotropic or request.factor or reading.positions
+        spacing, pixel, _ = request.voxel_size or UNKNOWN_SIZE
+        has_spacing = spacing not in (None, pixel) or request.factor or reading.positions
         crops_slices = reading.crop is not None and reading.crop.z is not None
         selects_slices = reading.without or reading.step or crops_slices
         corrects_slices = request.align or request.repair or request.brightness or reading.damage_mask
@@ -112,6 +115,7 @@ class DiscoveryOptions:
         return cls(
             kind="volume" if is_volume else None,
             explicit=explicit,
+            is_cubic=spacing is not None and spacing == pixel,
             results=results,
             reading=reading,
             repair=request.repair,
@@ -130,6 +134,7 @@ class InputDataset:
     * slices: its files, if it is a series of single images.
     * pairs: a listing for each kind of pairs, if it is a folder of pairs.
     * opened: the stack, if it was already opened during the search.
+    * is_still: whether it is a single image among stacks of frames, and so is read without `frames`.
     """
 
     source: str
@@ -137,6 +142,7 @@ class InputDataset:
     slices: tuple[Path, ...] = ()
     pairs: tuple[PairListing, ...] = ()
     opened: Source | None = field(default=None, compare=False)
+    is_still: bool = False
 
     @classmethod
     def from_source(cls, source: str | Path, root: Path | None = None) -> InputDataset:
@@ -163,7 +169,15 @@ def find_datasets(paths: Sequence[str], options: DiscoveryOptions) -> list[Input
         from emdiffuse.acquisition.frames.movies import refuse_volumes  # loads OpenCV
 
         refuse_volumes([dataset.source for dataset in datasets], options.reading)
+        stills = [is_single_image(dataset.source, options.reading) for dataset in datasets]
+        if not all(stills):
+            return [replace(dataset, is_still=still) for dataset, still in zip(datasets, stills, strict=True)]
     return datasets
+
+
+def is_single_image(source: str, reading: Reading) -> bool:
+    """Return whether a source is a file with just one image, rather than all the frames."""
+    return Path(source).is_file() and count_frames(source, reading) == 1
 
 
 def find_single_source(paths: Sequence[str], options: DiscoveryOptions) -> str:
@@ -347,7 +361,8 @@ def _group_files(
     source = typed_path or pattern_for(input_files)
     is_named_as_volume = typed_path and options.explicit
     is_declared_volume = options.kind == "volume" and (series or is_named_as_volume)
-    if options.results == "each" and not is_declared_volume:
+    may_be_volume = is_declared_volume or (series and options.is_cubic and not options.kind)
+    if options.results == "each" and not may_be_volume:
         _suggest_stack(input_files, series, options)
     elif source is None:
         _refuse_partial_series(input_files, series, options)
@@ -426,7 +441,8 @@ def _open_as_stack(
         options.kind or is_pattern or spacing not in (None, pixel) or is_own_folder(files[0].parent)
     )
     can_compare = len(files) > 1 and min(stack.shape[1:]) >= MIN_COMPARABLE_SIDE
-    if is_declared_stack or not can_compare or not are_unrelated(stack):
+    is_believed = bool(series) and options.is_cubic
+    if is_declared_stack or not can_compare or not are_unrelated(stack, only_if_clean=is_believed):
         return stack
     announce(
         "%s: %s; if they are, add `--instrument`, or give a pattern in quotes, such as '%s'",

@@ -135,7 +135,13 @@ def check_volume(
     if (decision.fills_gaps or enlarges) and second is not None:
         raise ConfigError("--second-scan is for models that denoise images; omit it")
     if decision.filling.narrow_gaps and not _uses_own_network_in_narrow_gaps(volume, decision):
-        return check_interpolation(volume, decision, name)
+        if decision.sampler.denoise_first is False:
+            raise DataError(
+                f"{name}: there is nothing to test, because for slices that are less than two pixels apart "
+                "only the denoising can be tested; omit `denoise_first: false`"
+            )
+        result = check_noise(volume, only_denoising(decision), name)
+        return replace(result, interpolator=_model_name(decision))
     if decision.fills_gaps:
         return check_gaps(volume, decision, name)
     if enlarges:
@@ -153,17 +159,6 @@ def _uses_own_network_in_narrow_gaps(volume: Volume, decision: EnhancementDecisi
     is_own = shipped_version(decision.model.folder) is None
     factor = volume.voxel_size[0] / volume.voxel_size[2]
     return is_own and read_description(decision.model).helps_in_narrow_gaps and has_gaps(factor)
-
-
-def check_interpolation(volume: Volume, decision: EnhancementDecision, name: str) -> NoiseCheck:
-    """Test only the denoiser, for slices that are so close that their gaps are mostly interpolated."""
-    if decision.sampler.denoise_first is False:
-        raise DataError(
-            f"{name}: there is nothing to test, because for slices that are less than two pixels apart only "
-            "the denoising can be tested; omit `denoise_first: false`"
-        )
-    result = check_noise(volume, only_denoising(decision), name)
-    return replace(result, interpolator=_model_name(decision))
 
 
 def _test_windows(
@@ -217,24 +212,18 @@ def check_noise(
             "`emdiffuse align SECOND FIRST ALIGNED`"
         )
     if shipped_version(decision.model.folder) is None:
-        shipped = _with_shipped_denoiser(volume, decision)
+        denoising = replace(decision.denoising, neighbours=_has_close_slices(volume, decision))
+        shipped = replace(_with_shipped_model(decision, "emdiffuse-n"), steps=(denoising,))
         result = replace(result, shipped=measure_noise(volume, shipped, name, second))
     return result
 
 
-def _with_shipped_denoiser(volume: Volume, decision: EnhancementDecision) -> EnhancementDecision:
-    """Return the steps with which the user would denoise the same data without training."""
-    shipped = _with_shipped_model(decision, "emdiffuse-n")
-    survey = decision.survey or _survey_of_store(volume)
-    neighbours = has_useful_neighbours(survey)
-    return replace(shipped, steps=(replace(decision.denoising, neighbours=neighbours),))
-
-
-def _survey_of_store(volume: Volume) -> InputSurvey:
-    """Return whether a dataset of a project is a stack, and how far apart its slices are."""
-    if len(_usable_slices(volume)) < 2:
-        return InputSurvey()
-    return compare_stored_slices(InputSurvey(stack=True), volume)
+def _has_close_slices(volume: Volume, decision: EnhancementDecision) -> bool:
+    """Return whether neighbouring slices can help; the decision for a project's dataset has no survey."""
+    if decision.survey:
+        return has_useful_neighbours(decision.survey)
+    is_stack = len(_usable_slices(volume)) > 1
+    return is_stack and has_useful_neighbours(compare_stored_slices(InputSurvey(stack=True), volume))
 
 
 def measure_noise(
@@ -318,8 +307,7 @@ def _lost_texture(
 
     results = [(removal.window, removal.scan, removal.restored) for removal in removals]
     tested = [removal.window for removal in removals]
-    others = [window for window in dense if window not in tested]
-    if others:
+    if others := [window for window in dense if window not in tested]:
         results += _test_each(denoise, others)
     return texture.worst_loss(results)
 
@@ -391,8 +379,7 @@ def _gain_in_stack(
     volume: Volume, decision: EnhancementDecision, windows: list[ProbeWindow]
 ) -> StackGain | None:
     """Estimate the gain of the restoration over Gaussian filters, if the slices are close enough."""
-    survey = decision.survey or _survey_of_store(volume)
-    if volume.array.shape[0] < 3 or not has_useful_neighbours(survey):
+    if volume.array.shape[0] < 3 or not _has_close_slices(volume, decision):
         return None
     texture = _texture_test(volume, decision)
 
@@ -475,11 +462,6 @@ def measure_gaps(volume: Volume, decision: EnhancementDecision, name: str) -> Ga
     with _quiet():
         compared = tuple(progress(_test_each(compare, windows), len(windows), "check", "region"))
     return GapCheck(name, _model_name(decision), factor, compared, pixel_size=volume.voxel_size[2])
-
-
-def measure_section(volume: Volume, decision: EnhancementDecision, window: ProbeWindow) -> RestoredSection:
-    """Return the worst of `measure_sections`."""
-    return worst_section(measure_sections(volume, decision, window))
 
 
 def measure_sections(

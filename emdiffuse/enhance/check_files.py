@@ -10,7 +10,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
 
 from emdiffuse.acquisition.discovery import (
     DiscoveryOptions,
@@ -28,7 +27,7 @@ from emdiffuse.enhance.check import check, check_volume
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.many_files import for_each_file, without_results
 from emdiffuse.enhance.results import source_path, stamp_picture
-from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE
 from emdiffuse.evaluation.provenance import check_provenance
 from emdiffuse.evaluation.verdict import verdict_against_shipped
@@ -51,10 +50,8 @@ from emdiffuse.stores.volume import open_volume
 from emdiffuse.writers.same_input import has_same_input
 from emdiffuse.writers.stamps import make_stamp, quick_checksums
 
-
-class _CheckOutputs(NamedTuple):
-    picture: Path
-    json: Path | None
+_CheckOutputs = tuple[Path, Path | None]
+"""The picture of a check, and any JSON file."""
 
 
 def check_files(
@@ -76,13 +73,9 @@ def check_files(
     frames = settings.reading.frames
     names_one_output = second_scan or any(_is_file(path) for path in (out, figures) if path)
     # Whether each source gets its own result, or there is only one; None leaves that to the data.
-    results: ResultGrouping
+    results: ResultGrouping = "one" if names_one_output else None
     if len(sources) > 1:
         results = "each"
-    elif names_one_output:
-        results = "one"
-    else:
-        results = None
     # Frames are checked together, under the name of the first.
     datasets = without_results(
         find_datasets(sources[:1] if frames else sources, DiscoveryOptions.from_request(settings, results))
@@ -96,6 +89,7 @@ def check_files(
     datasets = with_distinct_names(datasets, names)
     outputs = {data.source: _check_outputs(data, out, figures, has_several) for data in datasets}
     files = list(outputs)
+    stills = {data.source for data in datasets if data.is_still}
     inputs = list(sources if frames else files)
     if second_scan:
         inputs.append(second_scan)
@@ -104,7 +98,9 @@ def check_files(
     def check_one(file: str) -> None:
         picture, json = outputs[file]
         source = tuple(sources) if frames and len(sources) > 1 else file
-        restored = Restored(source, settings)
+        restored = Restored(
+            source, with_settings(settings, {"frames": False}) if file in stills else settings
+        )
         result = check(restored, second_scan or None)
         checksums = quick_checksums(restored.scan.source.files)
         for path in filter(None, (picture, json)):
@@ -112,14 +108,8 @@ def check_files(
         result.save(picture)
         stamp_picture(picture, make_stamp(file, picture).with_content(checksums))
         if json is not None:
-            write_json(
-                json,
-                {
-                    "program": PROGRAM,
-                    "stamp": f"{CHECKSUM_PLACEHOLDER}{make_stamp(file, json).with_content(checksums)}",
-                    **result.as_json(),
-                },
-            )
+            stamp = f"{CHECKSUM_PLACEHOLDER}{make_stamp(file, json).with_content(checksums)}"
+            write_json(json, {"program": PROGRAM, "stamp": stamp, **result.as_json()})
             write_checksums(json)
         answer = restored.scan.source.with_file_names(str(result))
         if restored.command:
@@ -138,12 +128,11 @@ def _check_outputs(
 ) -> _CheckOutputs:
     """Return the outputs of a dataset; a folder that the user names mirrors its subfolders."""
     subfolders = data.subfolders() if has_several else ()
-    picture = _output_path(data.source, _default_folder(data.source), ".png", has_several)
-    if out is not None:
+    if out is None:
+        picture = _output_path(data.source, _default_folder(data.source), ".png", has_several)
+    else:
         picture = _output_path(data.source, out, ".png", has_several, subfolders)
-    if figures is None:
-        return _CheckOutputs(picture, None)
-    return _CheckOutputs(picture, _output_path(data.source, figures, ".json", has_several, subfolders))
+    return picture, figures and _output_path(data.source, figures, ".json", has_several, subfolders)
 
 
 def _require_free(outputs: Mapping[str, _CheckOutputs], inputs: Sequence[str]) -> None:

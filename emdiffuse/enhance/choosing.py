@@ -37,9 +37,10 @@ from emdiffuse.enhance.check import (
     measure_binned_copy,
     measure_gaps,
     measure_noise,
-    measure_section,
+    measure_sections,
 )
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.evaluation.checks.section import worst_section
 from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.importing import have_same_weights
@@ -49,7 +50,7 @@ from emdiffuse.models.neighbours.fusion import GAIN_RAMP_DB
 from emdiffuse.models.neighbours.risk import error_estimator
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.models.specs import UNCERTAINTY_PREFIX
-from emdiffuse.patches.provenance import Reference, reference_of
+from emdiffuse.patches.provenance import reference_of
 from emdiffuse.restoration.corrections.denoising import fuse_array, posterior_mean
 from emdiffuse.restoration.planning.planner import draft_plan, with_noise_verdicts
 from emdiffuse.restoration.planning.probes import probe_stacks
@@ -57,7 +58,7 @@ from emdiffuse.restoration.planning.unfamiliar_noise import unfamiliar_noise
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.stores.volume import Volume
-from emdiffuse.training.choice import Improvement, Measurement
+from emdiffuse.training.choice import Improvement
 
 STACK_WINDOWS = 8
 """Number of regions of a stack in which the errors of two denoisers are estimated."""
@@ -72,6 +73,8 @@ DENOISER_FAULTS = {
 }
 """The outcomes of `NoiseCheck` that disqualify a model. Erasing a periodic pattern is not among them, because
 the pattern may be interference."""
+Candidates = tuple[EnhancementDecision, EnhancementDecision]
+"""The steps with the trained model, and those with the default one."""
 
 
 def judge(volume: Volume, model: ModelRef, trained: Decision[Any], default: Decision[Any]) -> Verdict:
@@ -86,12 +89,9 @@ def judge(volume: Volume, model: ModelRef, trained: Decision[Any], default: Deci
     # The log has only the progress, whose records have a "share". Other messages may concern the other model.
     with filter_messages(lambda record: hasattr(record, "share")):
         try:
-            measurement = _compare(volume, trained_steps, default_steps, is_familiar)
+            verdict = _compare(volume, (trained_steps, default_steps), is_familiar)
         except DataError:
             return Verdict(True, "these data are too few for a test")
-        if measurement is None:
-            return Verdict(True, "these images have the noise of its training pairs")
-        verdict = verdict_of_test(measurement)
         if not verdict.use_trained and _is_idle(volume, model, trained):
             return Verdict(True, "these slices are too clean to be denoised")
     return verdict
@@ -105,26 +105,24 @@ def _is_idle(volume: Volume, model: ModelRef, decision: Decision[Any]) -> bool:
     return with_noise_verdicts(draft, volume).facts.denoising is None
 
 
-def verdict_of_test(measurement: Measurement) -> Verdict:
-    """Return whether a model has passed a test; see `judge`."""
-    test = f"a test on {measurement.data}"
-    if measurement.fault:
-        return Verdict(False, f"{measurement.fault} in {test}")
-    if measurement.gain.reversed.is_clear:
+def verdict_of_test(gain: Improvement, data: str, fault: str = "") -> Verdict:
+    """Return whether a model has passed a test on some `data`, given its gain and any fault."""
+    test = f"a test on {data}"
+    if fault:
+        return Verdict(False, f"{fault} in {test}")
+    if gain.reversed.is_clear:
         return Verdict(False, f"it did clearly worse in {test}")
-    if measurement.gain.is_clear:
+    if gain.is_clear:
         return Verdict(True, f"it did better in {test}")
-    direction = "better" if measurement.gain.decibels > 0 else "worse"
+    direction = "better" if gain.decibels > 0 else "worse"
     return Verdict(True, f"it did {direction}, though not clearly, in {test}")
 
 
-def _measurement(gain: Gain, reference: Reference, data: str, fault: str) -> Measurement:
-    """Return the gain that a check has found as a measurement."""
+def _improvement(gain: Gain) -> Improvement:
+    """Return the gain that a check has found, with its uncertainty."""
     mean = gain.mean or 0.0
     error = inf if gain.high is None else gain.high - mean
-    if gain.measure == "PSNR":
-        error = min(error, MAX_UNCERTAINTY_DB)
-    return Measurement(Improvement(mean, error), reference, data, fault)
+    return Improvement(mean, min(error, MAX_UNCERTAINTY_DB) if gain.measure == "PSNR" else error)
 
 
 def relevant_steps(model: ModelRef, decision: Decision[Request]) -> EnhancementDecision:
@@ -139,71 +137,53 @@ def relevant_steps(model: ModelRef, decision: Decision[Request]) -> EnhancementD
     return Decision(decision.steps, decision.model, decision.denoiser, request, decision.sampler)
 
 
-def _compare(
-    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision, is_familiar: bool
-) -> Measurement | None:
+def _compare(volume: Volume, candidates: Candidates, is_familiar: bool) -> Verdict:
     """Test two ways to restore a volume on the same regions; too little data raises `DataError`.
 
-    Return None if the training pairs are better evidence, as the volume `is_familiar` in its noise.
+    If the volume `is_familiar` in its noise, the training pairs are better evidence than single images.
     """
-    if trained_steps.fills_gaps:
-        return _compare_on_left_out_slices(volume, trained_steps, default_steps)
-    if trained_steps.step(Denoise) is None:
-        return None if is_familiar else _compare_on_binned_copy(volume, trained_steps, default_steps)
-    if measurement := _compare_by_neighbours(volume, trained_steps, default_steps, is_familiar):
-        return measurement
-    return None if is_familiar else _compare_on_removed_noise(volume, trained_steps, default_steps)
+    trained, _ = candidates
+    if trained.fills_gaps:
+        return _compare_on_left_out_slices(volume, candidates)
+    denoises = trained.step(Denoise) is not None
+    if denoises and (verdict := _compare_by_neighbours(volume, candidates, is_familiar)):
+        return verdict
+    if is_familiar:
+        return Verdict(True, "these images have the noise of its training pairs")
+    compare = _compare_on_removed_noise if denoises else _compare_on_binned_copy
+    return compare(volume, candidates)
 
 
-def _compare_on_left_out_slices(
-    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
-) -> Measurement:
-    trained, default = (
-        measure_gaps(volume, candidate, volume.path.name) for candidate in (trained_steps, default_steps)
-    )
+def _compare_on_left_out_slices(volume: Volume, candidates: Candidates) -> Verdict:
+    trained, default = (measure_gaps(volume, steps, volume.path.name) for steps in candidates)
     window = default.compared[default.typical].window
-    section = measure_section(volume, trained_steps, window)
+    section, usual = (worst_section(measure_sections(volume, steps, window)) for steps in candidates)
     # `kept` measures how much detail of a measured slice survives the restoration.
-    erases_detail = section.is_smoothed and section.kept < measure_section(volume, default_steps, window).kept
+    erases_detail = section.is_smoothed and section.kept < usual.kept
     fault = "it erases detail of the measured slices" if erases_detail else ""
-    return _measurement(trained.gain_over(default, ALTERNATIVE), "measured", "left-out slices", fault)
+    return verdict_of_test(_improvement(trained.gain_over(default, ALTERNATIVE)), "left-out slices", fault)
 
 
-def _compare_on_binned_copy(
-    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
-) -> Measurement:
-    trained, default = (
-        measure_binned_copy(volume, candidate, volume.path.name)
-        for candidate in (trained_steps, default_steps)
-    )
+def _compare_on_binned_copy(volume: Volume, candidates: Candidates) -> Verdict:
+    trained, default = (measure_binned_copy(volume, steps, volume.path.name) for steps in candidates)
     fault = "it erases dense texture" if trained.erases_detail and not default.erases_detail else ""
-    gain = trained.gain_over(default, ALTERNATIVE)
-    return _measurement(gain, "degraded", "a binned copy", fault)
+    return verdict_of_test(_improvement(trained.gain_over(default, ALTERNATIVE)), "a binned copy", fault)
 
 
-def _compare_on_removed_noise(
-    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
-) -> Measurement:
-    trained, default = (
-        measure_noise(volume, candidate, volume.path.name) for candidate in (trained_steps, default_steps)
-    )
+def _compare_on_removed_noise(volume: Volume, candidates: Candidates) -> Verdict:
+    trained, default = (measure_noise(volume, steps, volume.path.name) for steps in candidates)
     fault = DENOISER_FAULTS.get(trained.outcome, "") if trained.outcome != default.outcome else ""
-    gain = trained.gain_over(default, ALTERNATIVE)
-    data = "these images, judged by the noise that it removes"
-    return _measurement(gain, "estimated", data, fault)
+    gain = _improvement(trained.gain_over(default, ALTERNATIVE))
+    return verdict_of_test(gain, "these images, judged by the noise that it removes", fault)
 
 
-def _compare_by_neighbours(
-    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision, is_familiar: bool
-) -> Measurement | None:
+def _compare_by_neighbours(volume: Volume, candidates: Candidates, is_familiar: bool) -> Verdict | None:
     """Compare two denoisers on a stack; None if its slices differ too much to tell noise from tissue."""
-    decisions = (trained_steps, default_steps)
+    trained_steps, default_steps = candidates
     is_stack = default_steps.denoising.neighbours and volume.array.shape[0] > 1
-    if not (is_stack and all(read_description(candidate.model).denoises_images for candidate in decisions)):
+    if not (is_stack and all(read_description(steps.model).denoises_images for steps in candidates)):
         return None
-    trained, default = (
-        replace(candidate.request, model=candidate.model).load_model() for candidate in decisions
-    )
+    trained, default = (replace(steps.request, model=steps.model).load_model() for steps in candidates)
 
     # The error estimates need the noise spectrum, and favour the model that helped to measure it. So let the
     # trained model help only if it has won on real pairs with this kind of noise.
@@ -221,7 +201,7 @@ def _compare_by_neighbours(
         return np.array([error(method) for error in estimators])
 
     gain = Improvement.of(errors(trained, trained_steps), errors(default, default_steps))
-    return Measurement(gain, "estimated", "this stack, judged by close slices")
+    return verdict_of_test(gain, "this stack, judged by close slices")
 
 
 def _denoise_stack(model: RestorationModel, stack: FloatArray, neighbours: bool) -> FloatArray:

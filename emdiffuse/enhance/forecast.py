@@ -10,7 +10,6 @@ import numpy as np
 from tqdm import tqdm
 
 from emdiffuse.acquisition.acquire import canonical_source
-from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.acquisition.intensities.statistics import StackStatistics
 from emdiffuse.config import anisotropy_factor
 from emdiffuse.enhance.inputs import OpenedInput
@@ -19,7 +18,6 @@ from emdiffuse.restoration.running.on_demand import RestoredVolume
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.disks import describe_failure
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.provenance import stage_provenance
 
 MAX_FULL_READ_BYTES = 2**28
 """Size up to which a dry run reads all slices, to find damaged files and data without an image."""
@@ -39,19 +37,11 @@ class Forecast:
     def __init__(self, data: OpenedInput) -> None:
         self.data = data
         decision = data.decision
-        settings = data.settings
         raw = copy(data.raw)  # the original must reach the real conversion unchanged
         raw.damage = None
-        without_data_bar = settings.reading.but(data_bar=0)
+        without_data_bar = data.settings.reading.but(data_bar=0)
         source, size = canonical_source(raw, data.size, decision.images, without_data_bar, override=True)
-        self.volume = SourceVolume(
-            source,
-            size,
-            stage_provenance("forecast", data.name, {}),
-            decision.images,
-            thickness=settings.thickness,
-            positions=settings.reading.slice_positions(source.shape[0], source.name),
-        )
+        self.volume = data.on_demand(source, size)
         self.restoration = decision.restoration(data.name)
         self.plan: Plan = RestoredVolume(self.volume, decision, self.restoration).plan
 
@@ -97,10 +87,8 @@ class Forecast:
     def _describe_voxel(self) -> str:
         spacing_known, pixel_known = self.data.known
         sides = restored_voxel_size(self.plan, self.volume.header)
-        if self.plan.shape[0] == 1 or not spacing_known:
-            sides_text = " x ".join(f"{side:.4g}" for side in sides[1:])
-        else:
-            sides_text = " x ".join(f"{side:.4g}" for side in sides)
+        is_flat = self.plan.shape[0] == 1 or not spacing_known
+        sides_text = " x ".join(f"{side:.4g}" for side in (sides[1:] if is_flat else sides))
         return f" of {sides_text} nm" if pixel_known else ""
 
 

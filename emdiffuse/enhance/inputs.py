@@ -24,6 +24,7 @@ from emdiffuse.acquisition.acquire import (
     sized_placement,
 )
 from emdiffuse.acquisition.conversion.checksums import source_checksums, source_state
+from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.acquisition.conversion.provenance import ConversionSettings, selection_in_file
 from emdiffuse.acquisition.conversion.recorded_size import as_recorded
 from emdiffuse.acquisition.conversion.sideways import require_sections_along_z
@@ -68,7 +69,7 @@ from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.paths import without_folders
 from emdiffuse.stores.context import require_several_slices
 from emdiffuse.stores.placement import known_pixel_size
-from emdiffuse.stores.provenance import digest
+from emdiffuse.stores.provenance import Provenance, digest, stage_provenance
 from emdiffuse.stores.volume import Volume
 from emdiffuse.writers import VolumeFormat, require_writable
 from emdiffuse.writers.stamps import Stamp, make_stamp
@@ -249,8 +250,9 @@ class OpenedInput:
         reads_images = self._is_local or bool(self.decision.alignment)  # which reads them anyway
         return doubt_about_geometry(self.raw, self.size, instrument, reads_images)
 
+    @cached_property
     def is_displaced(self) -> bool:
-        """Return whether gaps would be filled between misaligned slices; finding out takes seconds.
+        """Whether gaps would be filled between misaligned slices; finding out takes seconds.
 
         That can happen only if the user has switched the alignment off.
         """
@@ -286,6 +288,12 @@ class OpenedInput:
         consecutive = bool(self.settings.instrument)
         convert_source(source, conversion, volume, self.name, survey=self.survey, consecutive=consecutive)
 
+    def on_demand(self, source: Source, size: tuple[float, float, float]) -> SourceVolume:
+        """Return canonical slices with their voxel size as `acquire` would write them, but read on demand."""
+        positions = self.settings.reading.slice_positions(source.shape[0], source.name)
+        origin = source_fingerprint(source)
+        return SourceVolume(source, size, origin, self.decision.images, self.settings.thickness, positions)
+
     def in_memory(self) -> Volume:
         """Return small, separate images as `acquire` would write them."""
         return convert_in_memory(self.source, self._conversion(self.source_size), self.name)
@@ -314,6 +322,12 @@ class OpenedInput:
             float32=False,
             aligned_by=None,
         )
+
+
+def source_fingerprint(source: Source) -> Provenance:
+    """Return a fingerprint of a source, without reading its pixels."""
+    files = [[str(file), file.stat().st_size, file.stat().st_mtime_ns] for file in source.files]
+    return stage_provenance("source", source.name, {"files": files, "shape": list(source.shape)})
 
 
 def alignment_records(
@@ -365,21 +379,6 @@ def aligned_images(dataset: Dataset, work: Path, share: WorkerSlot | None) -> So
     return stack
 
 
-def _pixel_size_with_positions(source: Source, settings: Enhancement) -> tuple[float, float]:
-    """Return the pixel size (y, x) of a stack whose spacing follows from the positions of its slices."""
-    if settings.factor is not None:
-        raise ConfigError("give either `--factor` or `--positions`, not both")
-    in_file = source.stated_size
-    _, y, x = complete_voxel_size(settings.voxel_size, in_file)
-    if y is None or x is None:
-        raise DataError(f"{source.name}: slice positions need the pixel size; add `--voxel-size`")
-    stated = (in_file[0] or y, y, x)  # the spacing is not used, so it need only agree with the file
-    _, y, x = agreed_voxel_size(
-        source, stated, settings.override, images=False, square=not settings.reading.square_pixels
-    )
-    return y, x
-
-
 def _voxel_size(
     source: Source, settings: Enhancement, volumetric: bool
 ) -> tuple[tuple[float, float, float], tuple[bool, bool]]:
@@ -393,13 +392,18 @@ def _voxel_size(
     # The size along z, y and x, from the settings or else from the file; None where it is unknown.
     spacing, height, pixel = complete_voxel_size(settings.voxel_size, source.voxel_size)
     positions = settings.reading.slice_positions(source.shape[0], source.name) if volumetric else ()
-    if positions:
-        return (mean_spacing(positions), *_pixel_size_with_positions(source, settings)), (True, True)
+    if positions and settings.factor is not None:
+        raise ConfigError("give either `--factor` or `--positions`, not both")
+    if positions and None in (height, pixel):
+        raise DataError(f"{source.name}: slice positions need the pixel size; add `--voxel-size`")
     stated = settings.voxel_size
     is_pixel_known = pixel is not None
     if settings.factor is not None:  # the spacing is the factor times the pixel size
         sides = (height or 1.0, pixel or 1.0)
         stated = (float(settings.factor * Fraction(min(sides)).limit_denominator(10**6)), *sides)
+    elif positions:  # the stated spacing is not used, so it need only agree with the file
+        stated = (source.stated_size[0] or height, height, pixel)
+        spacing = mean_spacing(positions)
     elif volumetric and None in (pixel, spacing):
         raise unknown_size_error(source.name, (spacing, height, pixel), "`--factor` (6, or 45/8)")
     elif pixel is None:

@@ -25,7 +25,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.acquire import canonical_source
-from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.acquisition.discovery import DiscoveryOptions, find_single_source
 from emdiffuse.config import Tiling
 from emdiffuse.config.sources import source_text
@@ -34,7 +33,7 @@ from emdiffuse.decision.steps import Decision
 from emdiffuse.enhance.arrays import LazyArray, dask_chunk_shape
 from emdiffuse.enhance.command import enhance_command
 from emdiffuse.enhance.hints import log_hint, log_steps
-from emdiffuse.enhance.inputs import OpenedInput, open_input_source
+from emdiffuse.enhance.inputs import OpenedInput, open_input_source, source_fingerprint
 from emdiffuse.enhance.one_file import enhance, history_of_result
 from emdiffuse.enhance.preview import preview
 from emdiffuse.enhance.settings import Enhancement, with_model, with_settings
@@ -53,7 +52,6 @@ from emdiffuse.runtime.mentions import filter_messages, python_wording, warn_no_
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.threads import without_autocast
 from emdiffuse.stores.array import Box
-from emdiffuse.stores.provenance import Provenance, stage_provenance
 from emdiffuse.stores.volume import DEFAULT_ORIGIN
 from emdiffuse.writers import write
 from emdiffuse.writers.output_image import OutputImage
@@ -65,12 +63,6 @@ READING_KEYS = (
 """The settings that affect a `Scan`."""
 COMBINING_KEYS = ("without", "auto_correct", "data_bar")
 """The settings that affect a `Scan` only if it averages frames."""
-
-
-def source_fingerprint(source: Source) -> Provenance:
-    """Return a fingerprint of a source, without reading its pixels."""
-    files = [[str(file), file.stat().st_size, file.stat().st_mtime_ns] for file in source.files]
-    return stage_provenance("source", source.name, {"files": files, "shape": list(source.shape)})
 
 
 class _OpenedArray(LazyArray):
@@ -189,10 +181,10 @@ class Restored(_OpenedArray):
         """Say if naming the instrument would give a better result; a `quick` hint ignores the alignment."""
         log_hint(self._data, displaced=not quick and self.is_displaced)
 
-    @cached_property
+    @property
     def is_displaced(self) -> bool:
         """Whether gaps are filled between slices that need an alignment, and do not get it."""
-        return self._data.is_displaced()
+        return self._data.is_displaced
 
     def for_viewing(self) -> Restored:
         """Return this restoration, with small tiles if a screen shows only a small part of a slice."""
@@ -237,18 +229,8 @@ class Restored(_OpenedArray):
         source, size = canonical_source(
             data.source, data.source_size, decision.images, settings.reading, override=True
         )
-        source = data.filtered(source)
-        positions = settings.reading.slice_positions(source.shape[0], source.name)
-        volume = SourceVolume(
-            source,
-            size,
-            source_fingerprint(source),
-            decision.images,
-            thickness=settings.thickness,
-            positions=positions,
-        )
         restored = RestoredVolume(
-            volume,
+            data.on_demand(data.filtered(source), size),
             decision,
             decision.restoration(data.name),
             settings.device,

@@ -19,11 +19,10 @@ from emdiffuse.acquisition.discovery import (
     DiscoveryOptions,
     InputDataset,
     find_datasets,
+    is_single_image,
     only_source,
     with_distinct_names,
 )
-from emdiffuse.acquisition.frames.sources import count_frames
-from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.decision.decision import SHIPPED_DENOISER
 from emdiffuse.enhance.calls import narrowed_to
@@ -31,7 +30,7 @@ from emdiffuse.enhance.forecast import Forecast
 from emdiffuse.enhance.named_slices import enhance_series, keeps_slices, open_series
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.results import default_output, has_output_suffix, is_result, output_name
-from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.listing import is_slice_file
 from emdiffuse.runtime.errors import ConfigError, OutputError
@@ -86,7 +85,7 @@ def assign_paths(
         paths = paths[:-1]
     elif out and _names_one_output(out):
         output = out
-    elif out and frames and _is_single_image(paths[0], settings.reading):
+    elif out and frames and all(is_single_image(path, settings.reading) for path in paths):
         output = out / output_name(paths[0])
     elif out:
         return FolderJob(find_datasets(paths, DiscoveryOptions.from_request(settings, "each")), out)
@@ -158,11 +157,6 @@ def _refuse_second_scan(first: Path, second: Path) -> None:
         )
 
 
-def _is_single_image(source: str, reading: Reading) -> bool:
-    """Return whether a source is a file with just one image, rather than all the frames."""
-    return Path(source).is_file() and count_frames(source, reading) == 1
-
-
 def enhance_several(
     datasets: Sequence[InputDataset],
     out: Path,
@@ -203,8 +197,9 @@ def enhance_several(
                 if keeps_slices(opened):
                     forecasts.append(enhance_series(opened, slices, output, dry_run))
                     return
+        own_settings = with_settings(settings, {"frames": False}) if data.is_still else settings
         with narrowed_to(source, output, out=None):
-            forecasts.append(enhance(source, output, settings, dry_run=dry_run))
+            forecasts.append(enhance(source, output, own_settings, dry_run=dry_run))
 
     with _try_on_all_cores([] if dry_run else list(small.values()), settings) as attempts:
         # A model or a device that cannot be used is refused once, and not for each file.
@@ -223,7 +218,7 @@ def _is_small_file(data: InputDataset, settings: Enhancement) -> bool:
     """Return whether a dataset is one file that takes only seconds, and has too few tiles for all cores."""
     file = Path(data.source)
     calls = read_description(settings.model or SHIPPED_DENOISER).calls(settings.sampler)
-    return file.is_file() and file.stat().st_size * calls <= MAX_SMALL_FILE_BYTES
+    return file.is_file() and not data.is_still and file.stat().st_size * calls <= MAX_SMALL_FILE_BYTES
 
 
 def _try_on_all_cores(jobs: list[SingleJob], settings: Enhancement) -> AbstractContextManager[Iterator[bool]]:

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -47,13 +47,6 @@ from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.tiff_facts import facts_of
 
 
-class _SliceOutputs(NamedTuple):
-    """The input file of a slice, and the path and format of each of its outputs, by quantity."""
-
-    file: Path
-    outputs: OutputFiles
-
-
 def open_series(source: str, paths: Mapping[str, Path], settings: Enhancement) -> OpenedInput:
     """Open a series; `paths` has the output for the name of each of its files."""
     return OpenedInput(
@@ -63,8 +56,10 @@ def open_series(source: str, paths: Mapping[str, Path], settings: Enhancement) -
 
 def keeps_slices(data: OpenedInput) -> bool:
     """Return whether the result has one slice for each file that is read, and no others."""
-    with filter_messages(lambda record: False):  # planning will give its warnings
-        depth = Forecast(data).plan.shape[0]
+    depth = data.raw.shape[0]
+    if data.decision.fills_gaps:
+        with filter_messages(lambda record: False):  # planning will give its warnings
+            depth = Forecast(data).plan.shape[0]
     file_names = set(slice_files(data.raw)) - {""}  # a slice without a file has an empty name
     return depth == len(file_names) == data.raw.shape[0]
 
@@ -84,16 +79,17 @@ def enhance_series(
 
     # Find the outputs of each slice, and check them before any work is done.
     files = {file.name: file for file in data.raw.files}
-    slices = [
-        _SliceOutputs(files[name], outputs_for(paths[name], None, None, data.settings))
-        for name in slice_files(data.raw)
-    ]
-    for slice_outputs in slices:
-        _require_free(slice_outputs, data)
-    restored_paths = [slice_outputs.outputs["restored"][0] for slice_outputs in slices]
+    slices = {
+        files[name]: outputs_for(paths[name], None, None, data.settings) for name in slice_files(data.raw)
+    }
+    task = read_description(data.decision.model).task
+    for file, outputs in slices.items():
+        for path, format in outputs.values():
+            require_writable(path, [file], format, stamp_of_image(file, path, data.settings.reading, task))
+    restored_paths = [outputs["restored"][0] for outputs in slices.values()]
     output_names = abbreviated_list(restored_paths, most=1)
     log_steps(data)
-    log_hint(data, displaced=data.is_displaced())
+    log_hint(data, displaced=data.is_displaced)
     if dry_run:
         require_creatable(restored_paths[0])
         with with_user_paths({}, quiet=True):
@@ -106,7 +102,7 @@ def enhance_series(
     with stored_result(data, outputs_for(stack, None, None, data.settings)) as result:
         plan = result.plan
         image = restored_image(result, data, data.stamp_for(stack))
-        if "uncertainty" in slices[0].outputs:
+        if data.settings.sampler.has_map:
             uncertainty = uncertainty_image(result, image, data.stamp_for(stack))
             _write_slices(plan, data, "uncertainty", uncertainty, slices)
         _write_slices(plan, data, "restored", image, slices)
@@ -115,18 +111,10 @@ def enhance_series(
     return None
 
 
-def _require_free(slice_outputs: _SliceOutputs, data: OpenedInput) -> None:
-    """Refuse an output that cannot be written, or holds the result of another file or task."""
-    task = read_description(data.decision.model).task
-    for path, format in slice_outputs.outputs.values():
-        origin = stamp_of_image(slice_outputs.file, path, data.settings.reading, task)
-        require_writable(path, [slice_outputs.file], format, origin)
-
-
 def _write_slices(
-    plan: Plan, data: OpenedInput, quantity: str, image: OutputImage, slices: list[_SliceOutputs]
+    plan: Plan, data: OpenedInput, quantity: str, image: OutputImage, slices: Mapping[Path, OutputFiles]
 ) -> None:
-    """Write each slice of an image with the metadata of its own file."""
+    """Write each slice of an image with the metadata of its own file, which is its key in `slices`."""
     reading = data.settings.reading
     file_reading = reading.but(step=None)
     sources = {Path(file.path).name: file for file in plan.facts.sources}
@@ -134,7 +122,7 @@ def _write_slices(
     front, top, left = image.origin
     spacing = image.voxel_size[0] or 0
     planes = progress(_planes(image), len(slices), f"writing {data.name}", "slice")
-    for z, ((file, outputs), plane) in enumerate(zip(slices, planes, strict=True)):
+    for z, ((file, outputs), plane) in enumerate(zip(slices.items(), planes, strict=True)):
         path, format = outputs[quantity]
         # Take the metadata of the input file. Its private tags are valid only for unchanged pixel geometry.
         with closing(open_stack(file, file_reading)) as original:

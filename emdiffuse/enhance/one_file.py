@@ -33,7 +33,7 @@ from emdiffuse.evaluation.history import cited_origin
 from emdiffuse.evaluation.own_result import compare_result, compare_voxels
 from emdiffuse.evaluation.procedure import methods_paragraph
 from emdiffuse.imaging.voxels import Voxels
-from emdiffuse.models.description import read_description
+from emdiffuse.models.description import descriptions_read_once, read_description
 from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.planner import (
@@ -78,8 +78,11 @@ if TYPE_CHECKING:
 
 OutputFiles = dict[str, tuple[Path, VolumeFormat]]
 """The path and the format of the output of each quantity."""
+INPUT_STORE = "input.ome.zarr"
 MAX_PIXELS_IN_MEMORY = 2**20
 """Pixels of a result, times the evaluations of the network, that take too few seconds to need resuming."""
+MAX_QUICK_VOXELS = 2**24
+"""Number of voxels that are converted and aligned within seconds."""
 
 
 class Result(NamedTuple):
@@ -119,7 +122,7 @@ def enhance(
     outputs = outputs_for(output, format, local_path(uncertainty) if uncertainty else None, settings)
     _, restored_format = outputs["restored"]
 
-    with overwrite_option(overwrite):
+    with overwrite_option(overwrite), descriptions_read_once():
         # Open the input, and check the outputs.
         data = OpenedInput(source, settings, integers=restored_format is VolumeFormat.png)
         data.bottom_up = restored_format is VolumeFormat.mrc
@@ -130,9 +133,8 @@ def enhance(
         # Log the steps, and any hint at a better command.
         if computed is None:
             log_steps(data, _isotropic_output_path(output))
-        is_displaced = data.is_displaced()
-        if is_displaced or computed is None:  # `emdiffuse.restore` has already logged any other hint
-            log_hint(data, _isotropic_output_path(output), is_displaced)
+        if data.is_displaced or computed is None:  # `emdiffuse.restore` has already logged any other hint
+            log_hint(data, _isotropic_output_path(output), data.is_displaced)
         if dry_run:
             return _dry_run(data, outputs)
 
@@ -141,8 +143,9 @@ def enhance(
         if not has_tiles and _stays_in_memory(data, outputs):
             restoration = _result_in_memory(data, outputs, model)
         else:
-            with filter_messages(lambda record: False):  # planning will give its warnings
-                _require_outputs(Forecast(data).plan, outputs)
+            if prod(data.raw.shape) > MAX_QUICK_VOXELS:  # refuse before the conversion what planning would
+                with filter_messages(lambda record: False):  # planning will give its warnings
+                    _require_outputs(Forecast(data).plan, outputs)
             reusable = None if is_screened_in_parts(data.raw) else computed
             restoration = stored_result(data, outputs, model, reusable)
         with restoration as result:
@@ -209,7 +212,7 @@ def stored_result(
     output, _ = outputs["restored"]
     with resumable_work_folder(output, "restoring", _has_results) as work:
         data.work = work
-        with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
+        with with_user_paths({work / INPUT_STORE: data.source.name, work: output}, quiet=True):
             with computing_pool(data.raw.shape):  # so that all measurements share one
                 plan = _convert_and_plan(data, work, outputs)
             _compute(plan, data.settings, model, computed)
@@ -262,14 +265,11 @@ def outputs_for(
 
 def _convert_and_plan(data: OpenedInput, work: Path, outputs: OutputFiles) -> Plan:
     """Convert the data into the work folder, and plan their restoration, or the rest of it."""
-    volume = work / "input.ome.zarr"
-    path = work / "plan.json"
-    data.acquire(volume)
-    decision = data.decision
+    data.acquire(work / INPUT_STORE)
+    volume = with_tissue_mask(open_volume(work / INPUT_STORE), data.settings.tissue_mask)
     temporary = outputs["restored"][1] is not VolumeFormat.ome_zarr
-    settings = decision.restoration(data.name)
-    converted = with_tissue_mask(open_volume(volume), data.settings.tissue_mask)
-    plan = plan_chain(converted, decision, settings, path, temporary=temporary)
+    settings = data.decision.restoration(data.name)
+    plan = plan_chain(volume, data.decision, settings, work / "plan.json", temporary=temporary)
     _require_outputs(plan, outputs)
     return plan
 
@@ -285,17 +285,13 @@ def _require_outputs(plan: Plan, outputs: OutputFiles) -> None:
         require_supported_shape(output, plan.shape, kind)
 
 
-def _model_of(
-    plan: Plan, request: Enhancement, loaded: RestorationModel | None, computed: RestoredVolume | None = None
-) -> RestorationModel:
+def _model_of(plan: Plan, request: Enhancement, loaded: RestorationModel | None) -> RestorationModel:
     """Return the model of a plan, which may be the one that is already `loaded` for the request."""
     from emdiffuse.models.devices import resolve_device
     from emdiffuse.models.inference import load_cached_model
 
     if loaded and request.model and plan.model == request.given_model.folder:
         return loaded
-    if computed:
-        return computed.model
     device = resolve_device(request.device)
     return load_cached_model(plan.model, device, request.precision, plan.model_link.hash)
 
@@ -306,7 +302,7 @@ def _compute(
     """Compute and write the missing parts of the result, at full resolution."""
     from emdiffuse.restoration.running.worker import restore
 
-    model = _model_of(plan, request, model, computed)
+    model = _model_of(plan, request, model)
     reuse = None
     if computed is not None and (computed.plan.tiling, computed.plan.sampler) == (plan.tiling, plan.sampler):
         reuse = computed.computed_tiles(plan)

@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.imaging.noise import median_haar_noise_ratio
 from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.readers.base import Source
 
@@ -23,20 +24,27 @@ FINE_LIMIT = 0.2
 """Frequency below which images are compared, in cycles per pixel."""
 COARSE_LIMIT = 0.07
 """The same for a second comparison, since heavy noise leaves only the lowest frequencies."""
+HEAVY_NOISE_RATIO = 0.5
+"""Noise, relative to the contrast of an image, from which it can hide what sections have in common."""
 CANNOT_TELL = (
     "we cannot tell whether these files are consecutive slices, since their fields differ or noise hides "
     "what they have in common"
 )
 
 
-def are_unrelated(stack: Source) -> bool:
-    """Return whether most sampled pairs of consecutive slices have no structure in common."""
+def are_unrelated(stack: Source, only_if_clean: bool = False) -> bool:
+    """Return whether most sampled pairs of consecutive slices have no structure in common.
+
+    With `only_if_clean`, slices whose noise could hide that structure do not count as unrelated.
+    """
     stack.look_for_data_bar()
     windows = central_windows(
         stack.voxels, range(stack.shape[0] - 1), COMPARISON_WINDOW, COMPARED_PAIRS, stack.valid
     )
-    similarities = [similarity(*stack.read(z, z + 2, y, x)) for z, y, x in windows]
-    return bool(windows) and float(np.median(similarities)) < MIN_SIMILARITY
+    pairs = [stack.read(z, z + 2, y, x) for z, y, x in windows]
+    if only_if_clean and median_haar_noise_ratio(first for first, _ in pairs) > HEAVY_NOISE_RATIO:
+        return False
+    return bool(pairs) and float(np.median([similarity(*pair) for pair in pairs])) < MIN_SIMILARITY
 
 
 def similarity(first: NDArray[Any], second: NDArray[Any]) -> float:

@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 import simulated
 import tifffile
+from scipy.ndimage import gaussian_filter
 from typer.testing import CliRunner
 
 from emdiffuse.acquisition.discovery import (
@@ -86,6 +87,16 @@ def test_options_declare_or_imply_a_volume(keys, is_volume, is_explicit):
     options = DiscoveryOptions.from_request(Request(**{"model": None} | keys))
     assert (options.kind == "volume", options.explicit) == (is_volume, is_explicit)
     assert options.canvas == (is_explicit or "align" in keys)
+
+
+@pytest.mark.parametrize("results", [None, "one", "each"])
+@pytest.mark.parametrize(("noise", "size", "count"), [(900, 10, 1), (900, None, 3), (0, 10, 3)])
+def test_cubic_voxels_make_a_stack_unless_clean_images_are_unrelated(noise, size, count, results):
+    images = gaussian_filter(np.random.default_rng(1).normal(0, 100, (3, 64, 64)), (0, 1.5, 1.5))
+    for z, image in enumerate(np.random.default_rng(0).normal(images, noise)):
+        save(f"raw/s{z}.tif", image.astype(np.float32))
+    options = DiscoveryOptions.from_request(Request(None, voxel_size=size and (size,) * 3), results)
+    assert len(sources("raw", options=options)) == count
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.build import build_network, load_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.stores.provenance import stage_provenance
-from emdiffuse.training.choice import Improvement, Measurement
+from emdiffuse.training.choice import Improvement
 
 
 @pytest.mark.parametrize(
@@ -128,8 +128,7 @@ def test_only_a_win_on_real_pairs_with_the_same_noise_spares_the_test(
     ],
 )
 def test_model_fails_only_for_a_fault_or_a_clear_loss(gain, error, fault, passes):
-    measurement = Measurement(Improvement(gain, error), "estimated", "data", fault)
-    assert verdict_of_test(measurement).use_trained == passes
+    assert verdict_of_test(Improvement(gain, error), "data", fault).use_trained == passes
 
 
 def test_data_that_are_too_few_for_a_test_refuse_nothing(specimen, tmp_path):

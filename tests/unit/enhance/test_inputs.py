@@ -118,9 +118,9 @@ def test_displacement_is_measured_only_in_files_that_nothing_aligns(specimen, tm
     slices = [np.roll(specimen[z, :128, :128], 9 * (z % 2), axis=1) for z in range(6)]
     tifffile.imwrite(tmp_path / "a.tif", np.stack(slices))
     filling = replace(FILLING, voxel_size=(8, 4, 4), align=False)
-    assert OpenedInput(tmp_path / "a.tif", filling).is_displaced()
+    assert OpenedInput(tmp_path / "a.tif", filling).is_displaced
     for settings in (DENOISING, replace(filling, align=None)):
-        assert not OpenedInput(tmp_path / "a.tif", settings).is_displaced()
+        assert not OpenedInput(tmp_path / "a.tif", settings).is_displaced
 
 
 def test_instrument_aligns_slices_once_their_pixels_are_square(specimen):
