@@ -24,8 +24,8 @@ from emdiffuse.acquisition.conversion.checksums import file_checksums, require_s
 from emdiffuse.acquisition.conversion.provenance import pairs_settings
 from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
 from emdiffuse.acquisition.intensities.statistics import StackStatistics
-from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing, find_fields
-from emdiffuse.acquisition.pairs.names import Roles
+from emdiffuse.acquisition.pairs.layouts import PairListing, find_fields
+from emdiffuse.acquisition.pairs.names import PairFiles, Roles
 from emdiffuse.acquisition.pairs.pixels import DISTINCT_PIXEL_RATIO, PairImages
 from emdiffuse.acquisition.pairs.purpose import check_sides
 from emdiffuse.config.reading import DEFAULT_READING, Reading
@@ -250,7 +250,7 @@ def write_fields(
 
 def log_partners(folder: str, pairs: Sequence[PairFiles]) -> None:
     """Log which files were paired."""
-    partners = list(dict.fromkeys((pair.moving, pair.fixed) for pair in pairs))
+    partners = list(dict.fromkeys(pair.paths for pair in pairs))
     for paths in partners[:MAX_NAMES_IN_MESSAGE]:
         logger.info("input %s, target %s", *(path.relative_to(folder) for path in paths))
     if len(partners) > MAX_NAMES_IN_MESSAGE:
@@ -282,7 +282,7 @@ def typical_pair(
     errors = []
     for pair in listing.sample(SAMPLED_PAIRS):
         try:
-            images = read_pair(pair, reading)
+            images = PairImages.read(pair, reading)
             images.at_scale(scale or images.scale, reading.crop)
         except DataError as error:
             errors.append(error)
@@ -294,12 +294,7 @@ def typical_pair(
     commonest = max(kinds, key=lambda kind: (kind[0] == scale, len(kinds[kind])))
     by_ratio = sorted(kinds[commonest], key=lambda entry: entry[0])
     _, pair = by_ratio[len(by_ratio) // 2]
-    return read_pair(pair, reading)
-
-
-def read_pair(pair: PairFiles, reading: Reading) -> PairImages:
-    """Read the pixels of a pair."""
-    return PairImages.read((pair.moving, pair.fixed), pair.page, pair.wide, reading, pair.further_scans)
+    return PairImages.read(pair, reading)
 
 
 def _share_of_input(scan: NDArray[Any], target: NDArray[Any]) -> float:
@@ -311,7 +306,7 @@ def _are_mostly_averages(listing: PairListing, reading: Reading) -> bool:
     votes = []
     for pair in listing.sample(SAMPLED_PAIRS):
         with suppress(DataError):
-            images = read_pair(pair, reading)
+            images = PairImages.read(pair, reading)
             votes.append(_share_of_input(*images.at_scale(images.scale, reading.crop)) > 0)
     return 2 * sum(votes) > len(votes)
 
@@ -323,7 +318,7 @@ def _fitted_pair(
 
     Unusable images are refused, and so are those with another `size` (z, y, x).
     """
-    images = read_pair(pair, reading)
+    images = PairImages.read(pair, reading)
     if size is not None:
         agreed_voxel_size(images.sources[1], size, images=True)
     if images.moving.dtype != typical.moving.dtype:

@@ -33,7 +33,6 @@ from emdiffuse.cli.options import (
 )
 from emdiffuse.cli.values import parse_factor, parse_roles
 from emdiffuse.config import read_config
-from emdiffuse.config.datasets import repair_kinds
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.notation import parse_raw
@@ -139,6 +138,7 @@ def init(
     override: OverrideOption = False,
 ) -> None:
     """Write a workflow folder for your data: configuration, Snakefile, and profiles."""
+    from emdiffuse.enhance.settings import repair_fields
     from emdiffuse.project.creation.cluster import ClusterSettings
     from emdiffuse.project.creation.initialise import InitOptions, initialise
     from emdiffuse.project.creation.opening import SourceOptions
@@ -155,15 +155,12 @@ def init(
     if raw_layout:
         reading = reading.but(raw=parse(Raw, parse_raw(raw_layout, "--raw-layout: "), "--raw-layout"))
     anisotropy = None if factor is None else parse_factor(factor)
-    kinds = repair_kinds(repair)
     opening = SourceOptions(
-        reading.but(frames=frames),
-        "slices" in kinds,
-        override,
-        tissue_mask,
-        anisotropy,
-        stripes="stripes" in kinds,
-        brightness="brightness" in kinds,
+        reading=reading.but(frames=frames),
+        override=override,
+        tissue_mask=tissue_mask,
+        factor=anisotropy,
+        **repair_fields(repair),
     )
     options = InitOptions(
         raw=((*raw, *more),) if more else tuple(raw),  # the files of an expanded pattern are one source

@@ -20,7 +20,7 @@ SELECTING_KEYS = ("series", "channel", "timepoint", "level", "axes", "crop", "ra
 """The keys that choose what is read of a source, and so no longer apply to an exported copy."""
 PAIR_READING_KEYS = (
     "series", "channel", "timepoint", "level", "axes", "crop", "raw", "data_bar", "without", "frames",
-    "auto_correct",
+    "auto_correct", "step", "missing_chunks", "nan",
 )  # fmt: skip
 """The keys that also apply to image pairs."""
 

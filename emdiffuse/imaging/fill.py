@@ -10,6 +10,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.runtime.errors import DataError
+
 MIN_RUN_LENGTH = 16
 """Length of a run of equal pixels, along y or x, that counts as fill."""
 OPEN_CANVAS_DISTANCE = 48
@@ -20,6 +22,8 @@ ALL_TRUE = np.ones(BLOCK_LENGTH, np.bool_).view(np.uint64)[0]
 """Eight true values read as one 64-bit integer, so that a whole block is tested by one comparison."""
 MAX_CANDIDATE_FRACTION = 0.1
 """Fraction of the lines up to which it is faster to search only those that may have runs."""
+MAX_FILLED_FRACTION = 0.02
+"""Fraction of the pixels of a pair that may be NaN, apart from its edges."""
 
 
 def fill_mask(plane: NDArray[Any]) -> NDArray[np.bool_]:
@@ -49,6 +53,29 @@ def with_mean_for_nan(values: NDArray[Any]) -> NDArray[Any]:
     if not masked.any():
         return values
     return np.nan_to_num(values, nan=0 if masked.all() else values[~masked].mean())
+
+
+def without_nan(scan: NDArray[Any], target: NDArray[Any], name: str) -> tuple[NDArray[Any], NDArray[Any]]:
+    """Cut two images (y, x) of one field to the part that both have measured, and fill in single pixels.
+
+    The target may have a whole multiple of the pixels along each axis. `name` is for the error.
+    """
+    from scipy.ndimage import distance_transform_edt
+
+    scale = len(target) // len(scan)
+    in_blocks = target.reshape(len(scan), scale, -1, scale)
+    is_known = ~(np.isnan(scan) | np.isnan(in_blocks).any(axis=(1, 3)))
+    bounds = inner_rectangle(is_known, tolerance=2 * MAX_FILLED_FRACTION)
+    kept = is_known[tuple(slice(*side) for side in bounds)]
+    if not kept.size or 1 - kept.mean() > MAX_FILLED_FRACTION:
+        raise DataError(f"{name}: this pair has too much NaN; select a part without it by `crop`")
+
+    def cut(image: NDArray[Any], factor: int) -> NDArray[Any]:
+        part = image[tuple(slice(factor * start, factor * stop) for start, stop in bounds)]
+        nearest = distance_transform_edt(np.isnan(part), return_distances=False, return_indices=True)
+        return np.asarray(part[tuple(nearest)])
+
+    return cut(scan, 1), cut(target, scale)
 
 
 def crop_padding(image: NDArray[Any]) -> NDArray[Any]:

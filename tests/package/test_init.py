@@ -405,8 +405,8 @@ def test_dataset_names_follow_file_names_where_valid(raw, tmp_path, sheet):
 
 
 def test_duplicate_dataset_names_are_made_unique(raw):
-    result = with_unique_names(2 * describe_dataset(InputDataset.from_source(raw / "thick.tif"), raw))
-    assert [(item.name, item.source) for item in result] == [("thick", "thick.tif"), ("thick_2", "thick.tif")]
+    described = describe_dataset(InputDataset.from_source(raw / "thick.tif"), SourceOptions())
+    assert [item.name for item in with_unique_names(2 * described)] == ["thick", "thick_2"]
 
 
 @pytest.mark.parametrize("paths", [["study"], ["study/control", "study/treated"]])

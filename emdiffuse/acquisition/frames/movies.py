@@ -15,6 +15,7 @@ one of scans     their average               that scan against the others
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import chain, islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,7 +26,9 @@ from emdiffuse.acquisition.frames.drift import common_structure, find_shift
 from emdiffuse.acquisition.frames.sources import count_frames, open_pair_image
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.core.boxes import central_box
+from emdiffuse.imaging.fill import with_mean_for_nan
 from emdiffuse.imaging.shared_noise import have_same_noise, shared_noise
+from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.listing import source_files
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -38,6 +41,10 @@ COMPARISON_WINDOW = 512
 """Side of their central part that is compared, in pixels."""
 MIN_LASTING_STRUCTURE = 0.55
 """What the ends of a movie have in common, despite drift and shrinkage, relative to neighbouring frames."""
+FEW_IMAGES = 4
+"""Number of images that are compared in a stack that is too short for that."""
+MIN_BRIEF_STRUCTURE = 0.85
+"""What their ends have in common in a movie; in FIB-SEM with cubic voxels, it is 0.75 to 0.81."""
 
 
 class Sides(NamedTuple):
@@ -74,7 +81,18 @@ def is_volume(stack: Source) -> bool:
         return False
     ends = ((0, -1), (1, -1), (0, -2))  # one frame may be spoilt
     lasting = max(common_structure(images[first], images[last]) for first, last in ends)
-    return lasting < MIN_LASTING_STRUCTURE * common_structure(*neighbours)
+    if lasting < MIN_LASTING_STRUCTURE * common_structure(*neighbours):
+        return True
+    return count < COMPARED_IMAGES and _changes_at_once(images[:FEW_IMAGES])
+
+
+def _changes_at_once(images: Image) -> bool:
+    """Return whether the first and the last image resemble their neighbours more than each other."""
+    ends = (images[:2], images[-2:])
+    if any(find_shift(*end) is None for end in ends):  # a spoilt frame
+        return False
+    weakest = min(common_structure(*end) for end in ends)
+    return common_structure(images[0], images[-1]) < MIN_BRIEF_STRUCTURE * weakest
 
 
 def is_movie(path: Path, reading: Reading) -> bool:
@@ -94,10 +112,11 @@ def refuse_volumes(paths: Sequence[str], reading: Reading) -> None:
                 )
 
 
-def is_labelled_movie(path: str, reading: Reading) -> bool:
-    """Return whether the first file at a path states time points, and shows one field throughout."""
-    with suppress(DataError, IndexError), silence_logging():
-        stack = open_pair_image(source_files(path)[0], reading)
+def has_labelled_movie(paths: Sequence[str], reading: Reading) -> bool:
+    """Return whether the first stack at some paths states time points, and shows one field throughout."""
+    with suppress(DataError, StopIteration), silence_logging():
+        files = islice(chain.from_iterable(map(source_files, paths)), COMPARED_IMAGES)
+        stack = open_pair_image(next(file for file in files if count_frames(file, reading) > 1), reading)
         if stack.frames and not is_volume(stack):
             first, last = (np.asarray(stack.plane(z), np.float32) for z in (0, stack.shape[0] - 1))
             return find_shift(first, last) is not None
@@ -107,7 +126,9 @@ def is_labelled_movie(path: str, reading: Reading) -> bool:
 def are_one_field(first: Source, second: Source) -> bool:
     """Return whether two files hold a single image, and either another or a stack that may be frames."""
     shallow, deep = sorted((first, second), key=lambda stack: stack.shape[0])
-    return shallow.shape[0] == 1 and not is_volume(deep)
+    spacing, pixel, _ = deep.stated_size
+    states_slices = deep.shape[0] > 1 and not deep.frames and spacing not in (None, pixel)
+    return shallow.shape[0] == 1 and not (states_slices or is_volume(deep))
 
 
 def open_sides(scan: Path, target: Path, further_scans: Sequence[Path], reading: Reading) -> Sides:
@@ -121,37 +142,50 @@ def open_sides(scan: Path, target: Path, further_scans: Sequence[Path], reading:
             "same length, or if these are frames of one field, set `frames: true`"
         )
     if second.shape[0] > 1:
-        own_frames = [first.plane(z) for z in range(first.shape[0])]
-        numbers = _selected_frames(second, reading)
-        others = [z for z in numbers if not any(np.array_equal(second.plane(z), own) for own in own_frames)]
-        if not others:
-            return _halves(scan, reading)
-        mean = _average(scan, _selected_frames(first, reading), reading) if own_frames[1:] else first
-        return Sides(mean, _average(target, others, reading), is_noisy=others != numbers)
+        return _against_movie(scan, target, reading)
     if first.shape[0] > 1:
-        mean = _average(scan, _selected_frames(first, reading), reading)
-        if _is_part_of(first, mean, second):
-            announce(
-                "%s: this is the average of %s, so those frames predict each other instead", target, scan
-            )
-            return _halves(scan, reading)
-        return Sides(mean, second)
-    if further_scans:
-        scans = [open_pair_image(path, reading) for path in further_scans]
-        if _is_part_of(first, _mean_of([first, *scans], reading), second):
-            announce(
-                "%s: this is an average with %s, so the other scans are the target instead", target, scan
-            )
-            return Sides(first, _mean_of(scans, reading), is_noisy=True)
-    return Sides(first, second)
+        return _movie_against_image(scan, target, reading)
+    return _against_image(first, second, further_scans, reading)
+
+
+def _against_movie(scan: Path, target: Path, reading: Reading) -> Sides:
+    """Return an image or a movie, and those frames of another movie that it does not contain."""
+    first, second = (open_pair_image(path, reading) for path in (scan, target))
+    own_frames = [first.plane(z) for z in range(first.shape[0])]
+    numbers = _selected_frames(second, reading)
+    others = [z for z in numbers if not any(np.array_equal(second.plane(z), own) for own in own_frames)]
+    if not others:
+        return _halves(scan, reading)
+    mean = _average(scan, _selected_frames(first, reading), reading) if own_frames[1:] else first
+    return Sides(mean, _average(target, others, reading), is_noisy=others != numbers)
+
+
+def _movie_against_image(movie: Path, target: Path, reading: Reading) -> Sides:
+    """Return the average of a movie and a target, or the movie's halves if the target is that average."""
+    frames, image = (open_pair_image(path, reading) for path in (movie, target))
+    mean = _average(movie, _selected_frames(frames, reading), reading)
+    if not _is_part_of(frames, mean, image):
+        return Sides(mean, image)
+    announce("%s: this is the average of %s, so those frames predict each other instead", target, movie)
+    return _halves(movie, reading)
+
+
+def _against_image(scan: Source, target: Source, further_scans: Sequence[Path], reading: Reading) -> Sides:
+    """Return a scan and its target, or the further scans instead if the target is the average of all."""
+    others = [open_pair_image(path, reading) for path in further_scans]
+    if not (others and _is_part_of(scan, _mean_of([scan, *others], reading), target)):
+        return Sides(scan, target)
+    message = "%s: this is an average with %s, so the other scans are the target instead"
+    announce(message, target.name, scan.name)
+    return Sides(scan, _mean_of(others, reading), is_noisy=True)
 
 
 def _is_part_of(frames: Source, mean: Source, target: Source) -> bool:
     """Return whether a target was averaged from some frames, whose `mean` is given too."""
     if target.shape != mean.shape:
         return False
-    image = target.plane(0)
-    return have_same_noise(mean.plane(0), image) or shared_noise(frames.plane(0), image) > 0
+    frame, average, image = (with_mean_for_nan(source.plane(0)) for source in (frames, mean, target))
+    return have_same_noise(average, image) or shared_noise(frame, image) > 0
 
 
 def _halves(movie: Path, reading: Reading) -> Sides:

@@ -80,7 +80,8 @@ def open_dataset(dataset: Dataset) -> Source:
 
 def open_pair_image(path: Path, reading: Reading) -> Source:
     """Open a file of an image pair, without the options that select the same part of both files."""
-    return open_combined(path, reading.but(crop=None, without=(), frames=False), images=True)
+    step = reading.step if path.is_dir() else None  # the other side may be a folder of frames
+    return open_combined(path, reading.but(crop=None, without=(), frames=False, step=step), images=True)
 
 
 def count_frames(path: Path | str, reading: Reading) -> int:

@@ -48,7 +48,7 @@ def _raw_files(dataset: Dataset) -> list[Path]:
             return source_files(dataset.source or "")
         # One stack may hold pages both for training and for testing; the evaluation checks those itself.
         pairs = [pair for pair in dataset_pairs(dataset).pairs if pair.page is None]
-        return sorted({path for pair in pairs for path in (pair.moving, pair.fixed) if path.is_file()})
+        return sorted({path for pair in pairs for path in pair.paths if path.is_file()})
     except DataError:
         return []
 

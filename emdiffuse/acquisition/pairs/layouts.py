@@ -29,10 +29,17 @@ from fnmatch import fnmatchcase
 from itertools import islice, pairwise
 from math import ceil
 from pathlib import Path
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from emdiffuse.acquisition.frames.sources import count_frames
-from emdiffuse.acquisition.pairs.names import InputSide, Roles, files_by_field, numbered_scans, possible_roles
+from emdiffuse.acquisition.pairs.names import (
+    InputSide,
+    PairFiles,
+    Roles,
+    files_by_field,
+    numbered_scans,
+    possible_roles,
+)
 from emdiffuse.acquisition.pairs.words import (
     INPUT_WORDS,
     TARGET_WORDS,
@@ -51,9 +58,9 @@ from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.own_files import DERIVED_NAME, without_own_files
 from emdiffuse.runtime.wording import natural_key, plural
 
+RuledOut = Sequence[Literal["detectors", "numbers"]]
 KNOWN_PATTERNS = ("{specimen}/{level}/{role}_{field}.tif", "{role}/{field}.tif", "{role}_{field}.tif")
 MAGNIFICATION_NAME = re.compile(r"(?P<field>.*?)(?P<magnification>\d+)w")
-TRAILING_NUMBER = re.compile(r"[\W_]*\d+$")
 SERIES_NAME = re.compile(r"(?P<stem>.+)_(?P<number>\d+)")
 PUBLISHED_NAME_ENDING = re.compile(r"\dw_\d+$")
 """A magnification followed by the number of a scan, as in the published data."""
@@ -91,10 +98,10 @@ class DetectorsError(DataError):
     """Raised if the two `roles` of a listing seem to be detectors that recorded the same scan."""
 
 
-def detectors_message(folder: Path, listing: PairListing, roles: Sequence[str]) -> str:
+def detectors_message(folder: Path, listing: PairListing) -> str:
     """Return a message that a listing may come from two detectors, which explains how to select one."""
-    first = listing.pairs[0]
-    one, other = first.moving.parent, first.fixed.parent
+    roles = listing.side_words
+    one, other = (path.parent for path in listing.pairs[0].paths)
     if one != other and len({pair.fixed.parent for pair in listing.pairs}) == 1:
         choices = f"{one} or {other}"
     else:
@@ -104,30 +111,6 @@ def detectors_message(folder: Path, listing: PairListing, roles: Sequence[str]) 
         f"select the images of one ({choices}), or if they are pairs, name the input and the target, as in "
         f"`roles: {list(roles[:2])}`"
     )
-
-
-@dataclass(frozen=True)
-class PairFiles:
-    """The two files of an image pair.
-
-    * specimen, level: the specimen, and the noise or zoom level; empty if the names do not state them.
-    * moving: the input, which is the noisy or coarse image.
-    * fixed: the target, which is the clean image.
-    * field: the name of the field of view, which other pairs may show at other levels.
-    * page: the index of the images, if both files are stacks.
-    * wide: whether the moving image may show twice the field, with the fixed one in the middle.
-    * further_scans: the other inputs of the field, if the target may be the average of all.
-    """
-
-    name: str
-    specimen: str
-    level: str
-    moving: Path
-    fixed: Path
-    field: str
-    page: int | None = None
-    wide: bool = False
-    further_scans: tuple[Path, ...] = ()
 
 
 class Field(NamedTuple):
@@ -153,6 +136,11 @@ class PairListing:
     scans: tuple[str, ...] | None = None
 
     @property
+    def side_words(self) -> Roles:
+        """The roles or the scans; empty if the sides have known words."""
+        return self.roles or self.scans or ()
+
+    @property
     def fields(self) -> list[Field]:
         """The fields that the pairs show."""
         pairs_of_fields = defaultdict(list)
@@ -162,7 +150,7 @@ class PairListing:
         fields = []
         for name, pairs in pairs_of_fields.items():
             target = None if self.scans else pairs[0].fixed
-            files = dict.fromkeys(path for pair in pairs for path in (pair.moving, pair.fixed))
+            files = dict.fromkeys(path for pair in pairs for path in pair.paths)
             fields.append(Field(name, tuple(path for path in files if path != target), target))
         return fields
 
@@ -192,27 +180,12 @@ class PairListing:
         return replace(self, pairs=pairs)
 
     def summary(self) -> str:
-        """Summarise the numbers of specimens, levels and pairs."""
-        specimens = _describe_count({pair.specimen for pair in self.pairs}, "specimen")
-        levels = _describe_count({pair.level for pair in self.pairs}, "level")
-        groups = " x ".join(count for count in (specimens, levels) if count)
-        text = plural(len(self.pairs), "pair")
-        if groups:
-            text = f"{groups}, {text}"
+        """Summarise the numbers of pairs and of fields."""
+        fields = {pair.field for pair in self.pairs}
+        text = f"{plural(len(self.pairs), 'pair')} of {plural(len(fields), 'field')}"
         if self.unpaired:
             text += f"; {plural(len(self.unpaired), 'image')} without a partner"
         return f"found {text}"
-
-
-def _describe_count(names: set[str], noun: str) -> str:
-    """Count names in their own terms, such as "2 cells" for cell_1 and cell_2, or else as `noun`."""
-    names = names - {""}
-    if not names:
-        return ""
-    stems = {TRAILING_NUMBER.sub("", name.rpartition("/")[2]) for name in names}
-    if len(stems) == 1 and stems.isdisjoint(names):
-        noun = stems.pop().replace("_", " ") or noun
-    return plural(len(names), noun)
 
 
 def _matches_any(name: str, patterns: Sequence[str]) -> bool:
@@ -259,8 +232,7 @@ def find_fields(
     scans: Sequence[str] | None = None,
     roles: Roles | None = None,
     reading: Reading = DEFAULT_READING,
-    pair_detectors: bool = True,
-    pair_numbers: bool = True,
+    ruled_out: RuledOut = (),
 ) -> PairListing:
     """Find the fields below a folder, and their pairs, sorted by name.
 
@@ -269,8 +241,7 @@ def find_fields(
     * scans: the names of the noisy scans of each field, if there are no clean images.
     * roles: the folder or word that marks the inputs, and that of the targets.
     * reading: how the files are read.
-    * pair_detectors: whether roles that name two detectors may be paired.
-    * pair_numbers: whether names that differ only in a bare number may be paired; otherwise they are slices.
+    * ruled_out: the roles that mark no pairs: names of two "detectors", or bare "numbers", as of slices.
     """
     if not folder.is_dir():
         raise DataError(f"{folder}: there is no such folder of image pairs; check the path")
@@ -295,17 +266,12 @@ def find_fields(
                 f"{files[0]}); correct `roles`"
             )
     else:
-        listing = _detect_layout(folder, files, scale, reading, pair_detectors, pair_numbers)
+        listing = _detect_layout(folder, files, scale, reading, ruled_out)
     return listing if reading.frames else _split_into_pages(listing, reading)
 
 
 def _detect_layout(
-    folder: Path,
-    files: list[str],
-    scale: int | None,
-    reading: Reading,
-    pair_detectors: bool,
-    pair_numbers: bool,
+    folder: Path, files: list[str], scale: int | None, reading: Reading, ruled_out: RuledOut
 ) -> PairListing:
     """Return the pairs of a known layout, or else those that the images confirm."""
     candidates = [_pair_by_pattern(folder, files, pattern) for pattern in KNOWN_PATTERNS]
@@ -320,9 +286,9 @@ def _detect_layout(
     is_published_layout = bool(series.pairs) and all(
         PUBLISHED_NAME_ENDING.search(pair.name) for pair in series.pairs
     )
-    if is_published_layout or (pair_numbers and _is_dwell_series(series, reading)):
+    if is_published_layout or ("numbers" not in ruled_out and _is_dwell_series(series, reading)):
         return series
-    return _pair_by_content(folder, files, reading, pair_detectors, pair_numbers)
+    return _pair_by_content(folder, files, reading, ruled_out)
 
 
 def _is_dwell_series(series: PairListing, reading: Reading) -> bool:
@@ -343,9 +309,7 @@ def _is_dwell_series(series: PairListing, reading: Reading) -> bool:
     return _input_side(PairListing(across_fields, ()), reading) in (InputSide.UNCLEAR, InputSide.UNRELATED)
 
 
-def _pair_by_content(
-    folder: Path, files: list[str], reading: Reading, pair_detectors: bool, pair_numbers: bool
-) -> PairListing:
+def _pair_by_content(folder: Path, files: list[str], reading: Reading, ruled_out: RuledOut) -> PairListing:
     """Return the one way of pairing the files in which one side is noisier or coarser."""
     nested = all("/" in file for file in files)
     if not nested:  # a result beside its input is no target
@@ -354,17 +318,11 @@ def _pair_by_content(
 
     # List the possible pairings, except those of detectors or slices if these are ruled out.
     candidates = _candidate_layouts(folder, files, nested)
-    detectors = {
-        roles: listing
-        for roles, listing in candidates.items()
-        if are_detector_names(roles) and not pair_detectors
-    }
-    slices = [] if pair_numbers else [roles for roles in candidates if differ_in_bare_number(roles)]
-    candidates = {
-        roles: listing for roles, listing in candidates.items() if roles not in (*detectors, *slices)
-    }
+    detectors = [roles for roles in candidates if "detectors" in ruled_out and are_detector_names(roles)]
+    slices = [roles for roles in candidates if "numbers" in ruled_out and differ_in_bare_number(roles)]
+    allowed = {roles: listing for roles, listing in candidates.items() if roles not in (*detectors, *slices)}
 
-    clear, unclear = _judge_candidates(candidates, len(files), reading)
+    clear, unclear = _judge_candidates(allowed, len(files), reading)
     inputs, targets = ({roles[side] for roles in clear} for side in (0, 1))
     if len(targets) == 1 and (len(inputs) == 1 or any(inputs.issuperset(roles) for roles in unclear)):
         return _pair_by_roles(folder, files, (*sorted(inputs, key=natural_key), *targets))
@@ -378,8 +336,7 @@ def _pair_by_content(
             "or rename them to noisy and clean"
         )
     if detectors:
-        roles, listing = next(iter(detectors.items()))
-        raise DetectorsError(detectors_message(folder, listing, roles))
+        raise DetectorsError(detectors_message(folder, candidates[detectors[0]]))
     if unclear:
         # a third scan is paired with one of the first two
         scans = {role for roles in unclear if not set(roles).isdisjoint(unclear[0]) for role in roles}
@@ -423,7 +380,7 @@ def _candidate_layouts(folder: Path, files: list[str], nested: bool) -> dict[Rol
     seen = set()
     for roles in possible_roles(files)[: MAX_LAYOUTS_TRIED**2]:
         listing = _pair_by_roles(folder, files, roles)
-        partners = frozenset(frozenset((pair.moving, pair.fixed)) for pair in listing.pairs)
+        partners = frozenset(frozenset(pair.paths) for pair in listing.pairs)
         if len(partners) >= fewest_pairs and partners not in seen:
             seen.add(partners)
             candidates[roles] = listing
@@ -445,7 +402,7 @@ def _input_side(listing: PairListing, reading: Reading) -> InputSide:
     """Return the side that is the input in a clear majority of the sampled pairs."""
     from emdiffuse.acquisition.pairs.pixels import compare_files  # imports OpenCV
 
-    sides = [compare_files((pair.moving, pair.fixed), reading).side for pair in listing.sample(SAMPLED_PAIRS)]
+    sides = [compare_files(pair.paths, reading).side for pair in listing.sample(SAMPLED_PAIRS)]
     related = len(sides) - sides.count(InputSide.UNRELATED)
     if related < len(sides) / 2:
         return InputSide.UNRELATED

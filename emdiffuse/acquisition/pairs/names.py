@@ -7,6 +7,7 @@ words of the name (``area1_low_dose.tif`` and ``area1.tif``), or both. What rema
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import combinations
 from pathlib import Path
@@ -36,6 +37,35 @@ class InputSide(Enum):
     """They show the same field, with the same pixels and noise."""
     UNRELATED = auto()
     """They show different fields, or have different numbers of pages."""
+
+
+@dataclass(frozen=True)
+class PairFiles:
+    """The two files of an image pair.
+
+    * specimen, level: the specimen, and the noise or zoom level; empty if the names do not state them.
+    * moving: the input, which is the noisy or coarse image.
+    * fixed: the target, which is the clean image.
+    * field: the name of the field of view, which other pairs may show at other levels.
+    * page: the index of the images, if both files are stacks.
+    * wide: whether the moving image may show twice the field, with the fixed one in the middle.
+    * further_scans: the other inputs of the field, if the target may be the average of all.
+    """
+
+    name: str
+    specimen: str
+    level: str
+    moving: Path
+    fixed: Path
+    field: str
+    page: int | None = None
+    wide: bool = False
+    further_scans: tuple[Path, ...] = ()
+
+    @property
+    def paths(self) -> tuple[Path, Path]:
+        """The input and the target."""
+        return self.moving, self.fixed
 
 
 def possible_roles(files: Sequence[str]) -> list[Roles]:

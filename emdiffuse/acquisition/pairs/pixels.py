@@ -16,11 +16,12 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.frames.movies import Sides, are_one_field, open_sides
 from emdiffuse.acquisition.frames.sources import open_pair_image
-from emdiffuse.acquisition.pairs.names import InputSide
+from emdiffuse.acquisition.pairs.names import InputSide, PairFiles
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.core.boxes import central_box, central_slice
+from emdiffuse.imaging.fill import with_mean_for_nan, without_nan
 from emdiffuse.imaging.matching import FieldMatch, match_field, rescale_image
-from emdiffuse.imaging.noise import row_difference_noise_ratio
+from emdiffuse.imaging.noise import EPSILON, row_difference_noise_ratio
 from emdiffuse.imaging.sampling import tissue_windows
 from emdiffuse.imaging.shared_noise import have_same_noise
 from emdiffuse.imaging.warping import gaussian_blur
@@ -37,8 +38,6 @@ DISTINCT_NOISE_RATIO = 1.15
 """Ratio of the noise from which two images clearly differ in it."""
 DISTINCT_SHARPNESS_RATIO = 1.15
 """Ratio of fine to coarse contrast from which one image is clearly sharper than another."""
-TINY = 1e-20
-"""Guards a division against zero."""
 MAX_WINDOW_SIDE = 4096
 """Largest side of the parts of two images that are read to find out whether they are a pair."""
 
@@ -82,7 +81,7 @@ def compare_files(paths: Sequence[Path], reading: Reading) -> PairComparison:
 def read_centre(source: Source, page: int, side: int) -> NDArray[Any]:
     """Read the centre (y, x) of a page, at most `side` pixels wide."""
     image: NDArray[Any] = source.read(page, page + 1, *central_box(source.shape[1:], side))[0]
-    return image
+    return with_mean_for_nan(image)
 
 
 def _compare_noise(first: NDArray[Any], second: NDArray[Any], corner: NDArray[Any]) -> PairComparison:
@@ -109,7 +108,7 @@ def _compare_noise(first: NDArray[Any], second: NDArray[Any], corner: NDArray[An
     coarse_gain = _regression_slope(_band_pass(first, fine=4, coarse=8), _band_pass(second, fine=4, coarse=8))
     return PairComparison(
         side,
-        noise_ratio=second_noise / max(first_noise, TINY),
+        noise_ratio=second_noise / max(first_noise, EPSILON),
         first_is_blurred=fine_gain > DISTINCT_SHARPNESS_RATIO * coarse_gain,
         are_copies=have_same_noise(first, second),
     )
@@ -126,7 +125,7 @@ def _band_pass(image: NDArray[np.float32], fine: float, coarse: float) -> NDArra
 
 def _regression_slope(image: NDArray[Any], other: NDArray[Any]) -> float:
     """Return the factor by which an image of zero mean best predicts another."""
-    return float(np.mean(image * other)) / max(float(np.mean(image**2)), TINY)
+    return float(np.mean(image * other)) / max(float(np.mean(image**2)), EPSILON)
 
 
 class PairImages(NamedTuple):
@@ -145,31 +144,25 @@ class PairImages(NamedTuple):
     is_noisy: bool = False
 
     @classmethod
-    def read(
-        cls,
-        paths: Sequence[Path],
-        page: int | None,
-        wide: bool,
-        reading: Reading,
-        further: Sequence[Path] = (),
-    ) -> PairImages:
-        """Read two images, two stacks of frames, or a page of two stacks; see `layouts.PairFiles`."""
-        if page is None:
-            sides = open_sides(paths[0], paths[1], further, reading)
+    def read(cls, pair: PairFiles, reading: Reading) -> PairImages:
+        """Read two images, two stacks of frames, or a page of two stacks."""
+        if pair.page is None:
+            sides = open_sides(pair.moving, pair.fixed, pair.further_scans, reading)
         else:
-            sides = Sides(open_pair_image(paths[0], reading), open_pair_image(paths[1], reading))
+            sides = Sides(open_pair_image(pair.moving, reading), open_pair_image(pair.fixed, reading))
         sources = [sides.scan, sides.target]
-        images = [_read_page(source, page or 0, reading) for source in sources]
+        images = [_read_page(source, pair.page or 0, reading) for source in sources]
         # Cut off the data bar (the microscope's strip of text). Both images lose the same fraction of their
         # height, so that they still show the same field.
         bar = max(source.bar / source.shape[1] for source in sources)
         moving, fixed = (image[: floor(len(image) * (1 - bar))] for image in images)
         # A `wide` input shows twice the field of the target, which lies in its middle.
-        if wide and _sizes_match(moving, fixed, scale=1):
+        if pair.wide and _sizes_match(moving, fixed, scale=1):
             moving = moving[tuple(central_slice(length, length // 2) for length in moving.shape)]
         coarse, fine = (source.voxel_size[2] if source.voxel_size else None for source in sources)
         expected = coarse / fine if coarse and fine else fixed.shape[1] / moving.shape[1]
-        return cls(moving, fixed, sources, match_field(moving, fixed, max(expected, 1)), sides.is_noisy)
+        match = match_field(with_mean_for_nan(moving), with_mean_for_nan(fixed), max(expected, 1))
+        return cls(moving, fixed, sources, match, sides.is_noisy)
 
     @property
     def ratio(self) -> float:
@@ -193,8 +186,11 @@ class PairImages(NamedTuple):
         """Return input and target, the latter with `scale` times the pixels; `crop` is in input pixels."""
         moving = self.moving
         fixed = self._resampled_target(scale)
-        if crop or not _sizes_match(moving, fixed, scale):
+        has_nan = np.isnan(moving).any() or np.isnan(fixed).any()
+        if crop or has_nan or not _sizes_match(moving, fixed, scale):
             moving, fixed = self._common_field(fixed, scale, crop)
+        if has_nan:
+            moving, fixed = without_nan(moving, fixed, self.sources[0].name)
         if fixed.dtype != moving.dtype:
             fixed = _match_type_and_intensity(moving, fixed, scale)
         return moving, fixed
@@ -243,7 +239,7 @@ def _read_page(source: Source, z: int, reading: Reading) -> NDArray[Any]:
     if reading.data_bar == "auto":
         source.look_for_data_bar()
     image: NDArray[Any] = source.read(z, z + 1)[0]
-    if image.min() == image.max():
+    if np.nanmin(image) == np.nanmax(image):
         raise DataError(f"{source.name}: every pixel is {image.flat[0]}; there is no image")
     return image
 

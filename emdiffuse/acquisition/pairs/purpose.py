@@ -23,6 +23,7 @@ from emdiffuse.acquisition.pairs.layouts import (
     EqualScansError,
     NoPairsError,
     PairListing,
+    RuledOut,
     TwoMagnificationsError,
     detectors_message,
     find_fields,
@@ -41,7 +42,7 @@ from emdiffuse.readers import continuity
 from emdiffuse.readers.listing import is_slice_file
 from emdiffuse.readers.tiles import refuse_tiles_in_subfolders
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.mentions import announce
+from emdiffuse.runtime.mentions import announce, warn_no_effect
 from emdiffuse.runtime.progress import logger, silence_logging
 from emdiffuse.runtime.wording import natural_key
 
@@ -49,7 +50,7 @@ MAX_TARGET_NOISE_RATIO = 1.4
 """Ratio of the noise of the targets to that of the inputs from which their order is questioned."""
 MIN_VOLUME_SLICES = 3
 """Number of related fields from which they count as the slices of a volume."""
-MAX_SESSIONS = 12
+MAX_SESSIONS = 20
 """Number of subfolders up to which each may have its own layout."""
 
 
@@ -73,7 +74,7 @@ class PairSearch:
 
 
 def session_folders(folder: Path, search: PairSearch) -> list[str]:
-    """Return the subfolders of a folder if each holds pairs, and they are named in different ways."""
+    """Return the subfolders of a folder if each holds pairs, and they differ in names or in scale."""
     entries = [path for path in sorted(folder.glob("*")) if not path.name.startswith(".")]
     subfolders = [path for path in entries if path.is_dir()]
     if any(map(is_slice_file, entries)) or not 1 < len(subfolders) <= MAX_SESSIONS:
@@ -82,11 +83,12 @@ def session_folders(folder: Path, search: PairSearch) -> list[str]:
     for subfolder in subfolders:
         try:
             with silence_logging():
-                first = find_pair_listings(subfolder, search)[0].pairs[0]
+                paths = find_pair_listings(subfolder, search)[0].pairs[0].paths
+                coarse, fine = (open_pair_image(path, search.reading).shape[2] for path in paths)
         except DataError, IndexError:
             return []
-        names = [str(path.relative_to(subfolder)) for path in (first.moving, first.fixed)]
-        namings.add((names[0].count(os.sep), *distinguishing_words(names)))
+        names = [str(path.relative_to(subfolder)) for path in paths]
+        namings.add((round(fine / coarse), names[0].count(os.sep), *distinguishing_words(names)))
     return list(map(str, subfolders)) if len(namings) > 1 else []
 
 
@@ -115,7 +117,7 @@ def find_pair_listings(folder: Path, search: PairSearch) -> list[PairListing]:
             logger.warning("%s; they are not taken for pairs", error)
         return []
     if search.is_declared_otherwise and not _are_clearly_pairs(listings[0], reading):
-        roles = listings[0].roles or listings[0].scans or ("INPUT", "TARGET")
+        roles = listings[0].side_words or ("INPUT", "TARGET")
         message = "%s: taken as the options describe it; if it holds training pairs instead, add `roles: %s`"
         announce(message, folder, list(roles[:2]))
         return []
@@ -123,7 +125,8 @@ def find_pair_listings(folder: Path, search: PairSearch) -> list[PairListing]:
         message = "%s: some of its images may be pairs of two magnifications; to train on them, add `--train`"
         announce(message, folder)
         return []
-    _warn_if_detectors(folder, listings[0], reading)
+    if _has_plain_names(listings[0]) and are_consecutive(listings[0], reading):
+        logger.warning("%s; they are taken for pairs", detectors_message(folder, listings[0]))
     return listings
 
 
@@ -139,18 +142,23 @@ def _may_be_overviews(listing: PairListing, reading: Reading) -> bool:
 
 def _are_clearly_pairs(listing: PairListing, reading: Reading) -> bool:
     """Return whether the names of pairs say how they were scanned, and their images show the same fields."""
-    roles = listing.roles or listing.scans
-    if roles and not has_scan_word(roles):
+    if _has_plain_names(listing):
         return False
     return listing.pairs[0].wide or not _show_different_fields(_compare_sample(listing, reading))
+
+
+def _has_plain_names(listing: PairListing) -> bool:
+    """Return whether the names of the sides do not say that they were scanned differently."""
+    return bool(listing.side_words) and not has_scan_word(listing.side_words)
 
 
 def _detect_listings(folder: Path, search: PairSearch, nested: bool) -> list[PairListing]:
     """Detect the pairs of a folder. `nested` says that all its images lie in subfolders."""
     reading = search.reading
-    pair_numbers = not (search.is_declared_otherwise or search.has_slices)
+    are_slices = search.is_declared_otherwise or search.has_slices
+    ruled_out: RuledOut = ("detectors", "numbers") if are_slices else ("detectors",)
     try:
-        return [find_fields(folder, reading=reading, pair_detectors=False, pair_numbers=pair_numbers)]
+        return [find_fields(folder, reading=reading, ruled_out=ruled_out)]
     except TwoMagnificationsError:
         return [find_fields(folder, scale=scale, reading=reading) for scale in (1, 2)]
     except EqualScansError as error:
@@ -167,13 +175,6 @@ def _detect_listings(folder: Path, search: PairSearch, nested: bool) -> list[Pai
         if not nested and (not several_fields or are_consecutive(listing, reading, min_fields=2)):
             raise
         return [listing]
-
-
-def _warn_if_detectors(folder: Path, listing: PairListing, reading: Reading) -> None:
-    """Warn if both sides are volumes, and their names do not say that they were scanned differently."""
-    roles = listing.roles or listing.scans
-    if roles and not has_scan_word(roles) and are_consecutive(listing, reading):
-        logger.warning("%s; they are taken for pairs", detectors_message(folder, listing, roles))
 
 
 def are_consecutive(listing: PairListing, reading: Reading, min_fields: int = MIN_VOLUME_SLICES) -> bool:
@@ -196,12 +197,16 @@ def are_consecutive(listing: PairListing, reading: Reading, min_fields: int = MI
 
 
 def check_sides(folder: Path | str, listing: PairListing, reading: Reading = DEFAULT_READING) -> None:
-    """Refuse inputs with finer pixels than their targets, and warn unless the targets are cleaner."""
-    if listing.scans or listing.pairs[0].wide:
+    """Refuse inputs with finer pixels than their targets, and warn of noisy targets and idle keys."""
+    first = listing.pairs[0]
+    if reading.step and not any(path.is_dir() for path in first.paths):
+        warn_no_effect(["step"], "no side of these pairs is a folder of frames")
+    if reading.without and all(count_frames(path, reading) == 1 for path in first.paths):
+        warn_no_effect(["without"], "no side of these pairs is a stack")
+    if listing.scans or first.wide:
         return
     comparisons = _compare_sample(listing, reading)
-    first = listing.pairs[0]
-    moving, fixed = (path.relative_to(folder).as_posix() for path in (first.moving, first.fixed))
+    moving, fixed = (path.relative_to(folder).as_posix() for path in first.paths)
     has_frames = first.page is None and count_frames(first.fixed, reading) > 1  # of which one was compared
     remedy = "swap their names"
     if listing.roles:
@@ -245,7 +250,7 @@ def _are_equal_scans(comparison: PairComparison) -> bool:
 def _compare_sample(listing: PairListing, reading: Reading) -> list[PairComparison]:
     """Compare the files of a few pairs; unreadable ones are reported when they are converted."""
     comparisons = []
-    for paths in dict.fromkeys((pair.moving, pair.fixed) for pair in listing.sample(SAMPLED_PAIRS)):
+    for paths in dict.fromkeys(pair.paths for pair in listing.sample(SAMPLED_PAIRS)):
         try:
             comparisons.append(compare_files(paths, reading))
         except DataError:

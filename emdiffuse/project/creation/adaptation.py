@@ -36,7 +36,7 @@ from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.models.unfinished import SHORTEST_MINUTES, for_adaptation
 from emdiffuse.patches.cut import cut_patches, is_cut_from
 from emdiffuse.project.completion import Project, complete_config
-from emdiffuse.project.creation.entries import restoration_entry, surveyed_decision
+from emdiffuse.project.creation.entries import surveyed_decision
 from emdiffuse.project.creation.initialise import InitOptions, choose_models, survey_data
 from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import GivenModel, ModelProposal
@@ -88,7 +88,7 @@ def adapt(
     paths = (str(source),) if isinstance(source, Path | str) else tuple(source)
     options = _options_of_init(paths, settings, minutes, roles)
     datasets = survey_data(Path(), options)
-    if roles and not any(data.roles == roles for data in datasets):
+    if roles and not any(data.keys.roles == roles for data in datasets):
         raise DataError(
             f"{paths[0]}: no two names differ only in '{roles[0]}' and '{roles[1]}'; correct `roles`"
         )
@@ -143,6 +143,7 @@ def _options_of_init(
     if named := settings.named_model:
         weights = str(named) if named.is_shipped else str(named.folder.absolute())
         start = GivenModel(weights, read_description(named).task, typed=str(named))
+    keys = ("reading", "repair", "override", "tissue_mask", "factor", "stripes", "brightness")
     usual_thickness = instrument_defaults(settings.instrument).thickness
     return InitOptions(
         raw=(paths,),
@@ -152,7 +153,7 @@ def _options_of_init(
         model=start,
         roles=roles,
         minutes=minutes,
-        opening=replace(SourceOptions.of(settings), for_project=False),
+        opening=SourceOptions(**{key: getattr(settings, key) for key in keys}, for_project=False),
     )
 
 
@@ -172,7 +173,7 @@ def _with_few_pairs(data: RawData, count: int | None) -> RawData:
         return data
     message = "%s: %d of the %d pairs are taken at random; more `--minutes` would use more"
     logger.info(message, data.typed_path, count, len(names))
-    return replace(data, keys=replace(data.keys, only=tuple(sorted(random.Random(0).sample(names, count)))))
+    return replace(data, keys=data.keys.but(only=tuple(sorted(random.Random(0).sample(names, count)))))
 
 
 def _configure(proposal: ModelProposal, work: Path) -> Project:
@@ -185,8 +186,7 @@ def _configure(proposal: ModelProposal, work: Path) -> Project:
     # A stack is denoised with the help of neighbouring slices, and a gain on single ones may not carry over.
     stacks = (stack for data in proposal.sources for stack in input_stacks(data))
     proposal = replace(proposal, restored=(*proposal.restored, *stacks), holds_out=False)
-    entries = [restoration_entry(data, proposal, None) for data in proposal.restored]
-    text = config_text(proposal, entries, denoiser=None, sheet=False, thorough=False)
+    text = config_text(proposal, Path(), denoiser=None, sheet=False, thorough=False)
     return complete_config(validate(parse_yaml(text, "adapt", Config), "adapt"), "adapt", work)
 
 

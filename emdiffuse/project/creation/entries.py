@@ -9,13 +9,15 @@ import re
 from dataclasses import dataclass, replace
 
 from emdiffuse.acquisition.conversion.surveying import inspect_dataset
-from emdiffuse.acquisition.image_pairs import SAMPLED_PAIRS, read_pair
+from emdiffuse.acquisition.image_pairs import SAMPLED_PAIRS
+from emdiffuse.acquisition.pairs.pixels import PairImages
 from emdiffuse.config import MAX_FILLED_FACTOR, Restoration
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.decision.decision import decide
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision
+from emdiffuse.imaging.fill import with_mean_for_nan
 from emdiffuse.project.completion import Project, with_placeholders
 from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain
 from emdiffuse.project.creation.survey import RawData
@@ -25,8 +27,6 @@ from emdiffuse.training.recipes import noise_comparison
 
 GIVEN_DENOISER_ENTRY = "denoiser"
 """The name under `models` of the model that ``--denoiser`` names."""
-MAX_SHIPPED_ZOOM = 2
-"""Largest ratio of the pixel sizes at which a shipped model restores pairs."""
 
 
 @dataclass(frozen=True)
@@ -72,11 +72,12 @@ def with_suitable_denoiser(proposal: ModelProposal) -> ModelProposal:
     model = proposal.model
     assert isinstance(model, ModelToTrain)
     pairs = [data for data in proposal.training if data.kind == "pairs"]
-    others = [data for data in proposal.restored if not (model.noisy and data.opening.averages)]
+    averages = [data for data in proposal.restored if data.opening.scans or data.opening.reading.frames]
+    others = [data for data in proposal.restored if not (model.noisy and data in averages)]
     if model.task != "emdiffuse-n" or model.is_published or not (pairs and others):
         return proposal
     samples = (
-        read_pair(pair, data.opening.pair_reading).moving
+        with_mean_for_nan(PairImages.read(pair, data.opening.pair_reading).moving)
         for data in pairs
         for pair in data.found.pairs[0].sample(SAMPLED_PAIRS)
     )
@@ -100,11 +101,9 @@ def as_training_data(data: RawData, proposal: ModelProposal) -> RawData:
     """
     models = [part.model for part in proposal.parts if isinstance(part.model, ModelToTrain)]
     is_trained_on = any(data.name in model.datasets for model in models)
-    if data.kind == "pairs" or not (is_trained_on or any(data in part.tests for part in proposal.parts)):
-        return data
-    if data.kind != "volume" or data.instrument:
-        return data
-    return replace(data, alignment=IF_NEEDED)
+    is_used = is_trained_on or any(data in part.tests for part in proposal.parts)
+    needs_method = is_used and data.kind == "volume" and not data.instrument
+    return replace(data, alignment=IF_NEEDED) if needs_method else data
 
 
 def surveyed_decision(project: Project, item: Restoration) -> Decision[Request]:

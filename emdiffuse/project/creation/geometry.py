@@ -37,6 +37,4 @@ def _with_gaps_along_z(data: RawData, source: Source) -> tuple[RawData, Source]:
     opening = replace(opening, reading=reading.but(axes=axes))
     source = opening.open(data.typed_path)
     fine, coarse = sorted(data.whole_size[1:])
-    keys = data.further_keys | {"axes": axes}
-    data = replace(data, shape=source.shape, size=(coarse, fine, fine), opening=opening, further_keys=keys)
-    return data, source
+    return replace(data, shape=source.shape, size=(coarse, fine, fine), opening=opening), source

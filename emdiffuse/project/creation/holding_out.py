@@ -156,9 +156,8 @@ def _crop(data: RawData, axis: int, start: int, stop: int) -> RawData:
     shape = list(data.shape)
     shape[axis] = stop - start
     depth, height, width = shape
-    keys = data.further_keys | {"crop": crop.model_dump(mode="json", exclude_none=True)}
     opening = replace(data.opening, reading=data.opening.reading.but(crop=crop))
-    return replace(data, shape=(depth, height, width), opening=opening, further_keys=keys)
+    return replace(data, shape=(depth, height, width), opening=opening)
 
 
 def thinned_dataset(volume: RawData, factor: int, thickness: float) -> DerivedDataset:

@@ -11,10 +11,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.acquisition.conversion.sizes import SQUARE_TOLERANCE, unknown_size_error
+from emdiffuse.acquisition.conversion.sizes import unknown_size_error
 from emdiffuse.acquisition.discovery import DiscoveryOptions, InputDataset, find_datasets
-from emdiffuse.acquisition.frames.movies import is_labelled_movie, is_movie
-from emdiffuse.acquisition.frames.sources import count_frames
+from emdiffuse.acquisition.frames.movies import has_labelled_movie, is_movie
 from emdiffuse.acquisition.pairs.purpose import PairSearch
 from emdiffuse.config import MAXIMUM_FACTOR, Config, validate
 from emdiffuse.config.instruments import Instrument, has_gaps
@@ -22,21 +21,20 @@ from emdiffuse.config.reading import PAIR_READING_KEYS
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.text import parse_yaml
 from emdiffuse.config.voxel_sizes import complete_voxel_size, parse_voxel_size
-from emdiffuse.decision.request import Request
 from emdiffuse.project.completion import Project, complete_config
 from emdiffuse.project.creation.cluster import ClusterSettings, complete_cluster
 from emdiffuse.project.creation.entries import (
     as_training_data,
     describe_steps,
-    restoration_entry,
     surveyed_decision,
     with_suitable_denoiser,
 )
 from emdiffuse.project.creation.geometry import checked_volume
-from emdiffuse.project.creation.opening import DEFAULT_SOURCE_OPTIONS, SourceOptions
+from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import (
     GivenModel,
     ModelProposal,
+    ModelToTrain,
     TrainingChoices,
     other_tasks,
     propose,
@@ -55,7 +53,6 @@ from emdiffuse.project.creation.survey import (
     with_unique_names,
 )
 from emdiffuse.project.creation.write import (
-    MAX_INLINE_DATASETS,
     config_text,
     local_profile,
     sheet_text,
@@ -74,8 +71,6 @@ from emdiffuse.training.recipes import DeviceKind, local_cpu_kind
 
 AskFunction = Callable[[str, str], str]
 """Function that asks the user a question with a default; an empty default requires an answer."""
-PLACEHOLDER_VOXEL_SIZE: Size = (1.0, 1.0, 1.0)
-"""Voxel size of images that do not state one; see `stores.placement.UNKNOWN_PIXEL_SIZE`."""
 NEARLY_ISOTROPIC_RATIO = 1.5
 """Ratio of the sides of a voxel below which the nearest whole anisotropy factor is 1."""
 MAX_LISTED_DATASETS = 4
@@ -104,7 +99,7 @@ class InitOptions:
     instrument: tuple[Instrument, ...] = ()
     denoiser: GivenModel | None = None
     roles: tuple[str, str] | None = None
-    opening: SourceOptions = DEFAULT_SOURCE_OPTIONS
+    opening: SourceOptions = field(default_factory=SourceOptions)
     task: str | None = None
     recipe: str | None = None
     minutes: float | None = None
@@ -145,24 +140,20 @@ def initialise(folder: Path, options: InitOptions, ask: AskFunction | None = Non
         )
 
     datasets = survey_data(folder, options, ask)
-
-    # Choose the models, and the entries that use them.
     gpus = _gpu_count()
-    options, proposal = _feasible_proposal(datasets, options, _training_device(options.cluster, gpus))
-    entries = [restoration_entry(data, proposal, options.denoiser) for data in proposal.restored]
+    proposal = _feasible_proposal(datasets, options, _training_device(options.cluster, gpus))
 
     # Write the files.
-    sheet = bool(proposal.restored) and (options.sheet or len(proposal.restored) > MAX_INLINE_DATASETS)
+    sheet = bool(proposal.restored) and (options.sheet or len(proposal.restored) > 1)
+    thorough = isinstance(proposal.model, ModelToTrain) and _training_choices(options).is_stated
     files = {
-        "config.yaml": config_text(
-            proposal, entries, options.denoiser, sheet, _training_choices(options).is_stated
-        ),
+        "config.yaml": config_text(proposal, folder, options.denoiser, sheet, thorough),
         "Snakefile": (Path(__file__).parent / "templates" / "Snakefile").read_text(encoding="utf-8"),
         "profiles/local/profile.yaml": local_profile(machine.available_cores(), gpus, len(datasets)),
         "profiles/slurm/profile.yaml": slurm_profile(complete_cluster(options.cluster, ask)),
     }
     if sheet:
-        files["datasets.tsv"] = sheet_text(proposal.restored)
+        files["datasets.tsv"] = sheet_text(proposal.restored, folder)
     write_folder(folder, files)
 
     # Validate the configuration as a run would, and remove the files if it is invalid.
@@ -200,7 +191,7 @@ def _training_choices(options: InitOptions) -> TrainingChoices:
     return TrainingChoices(
         options.task,
         options.recipe,
-        options.model if options.trains else None,
+        options.model,
         for_project=options.opening.for_project,
         factor=options.training_factor,
         minutes=options.minutes,
@@ -210,23 +201,17 @@ def _training_choices(options: InitOptions) -> TrainingChoices:
 
 def _feasible_proposal(
     datasets: Sequence[RawData], options: InitOptions, device: DeviceKind
-) -> tuple[InitOptions, ModelProposal]:
-    """Return the options that take effect, and the proposal of models for them.
-
-    If ``--train`` was given for a model that cannot be fine-tuned on these data, that option is dropped with
-    a warning, and the model is used unchanged.
-    """
+) -> ModelProposal:
+    """Choose the models; one that cannot be fine-tuned, as ``--train`` asks, is used unchanged."""
     try:
-        return options, choose_models(datasets, options, device)
+        return choose_models(datasets, options, device)
     except ConfigError as obstacle:
-        asks_to_fine_tune = options.train and options.model
-        has_training_options = options.task or options.recipe or options.minutes
-        if not asks_to_fine_tune or has_training_options:
-            raise
         without_training = replace(options, train=False)
+        if not (options.train and options.model) or without_training.trains:
+            raise
         proposal = choose_models(datasets, without_training, device)
         warn_no_effect(["train"], f"this model cannot be fine-tuned here ({obstacle})")
-        return without_training, proposal
+        return proposal
 
 
 def choose_models(datasets: Sequence[RawData], options: InitOptions, device: DeviceKind) -> ModelProposal:
@@ -302,20 +287,13 @@ def _log_thickness_hint(folder: Path, proposal: ModelProposal, sheet: bool) -> N
 
 
 def _warn_of_ignored(options: InitOptions, datasets: Sequence[RawData]) -> None:
-    if options.roles and not any(data.roles == options.roles for data in datasets):
+    if options.roles and not any(data.keys.roles == options.roles for data in datasets):
         warn_no_effect(["roles"], "no pairs in these data are named like that")
-    listings = [listing for data in datasets for listing in data.found.pairs]
-    if len(listings) == len(datasets):
-        has_stacks = any(
-            count_frames(each.pairs[0].moving, datasets[0].opening.reading) > 1 for each in listings
-        )
-        used = {*PAIR_READING_KEYS} - (set() if has_stacks else {"without"})
-        keys = options.opening.dataset_keys(is_volume=True).keys() - used
-        warn_no_effect(sorted(keys), "these data are image pairs")
+    if all(data.kind == "pairs" for data in datasets):
+        keys = options.opening.dataset_keys(is_volume=True).keys() - PAIR_READING_KEYS
+        warn_no_effect(sorted(keys | ({"images"} if options.images else set())), "these data are image pairs")
     if options.instrument and not any(data.instrument for data in datasets):
         warn_no_effect(["instrument"], "there is no volume in these data")
-    if options.images and all(data.kind == "pairs" for data in datasets):
-        warn_no_effect(["images"], "these data are image pairs")
     if options.opening.factor and not any(data.kind == "volume" for data in datasets):
         warn_no_effect(["factor"], "there is no volume in these data")
     if any(options.thickness) and not any(data.thickness for data in datasets):
@@ -329,18 +307,17 @@ def _inspect(folder: Path, options: InitOptions) -> list[RawData]:
     others from being read as pairs. But if all then turn out to be pairs, although the option describes
     images or volumes, the search is repeated with the option applied to every path.
     """
-    datasets = _survey_all(folder, options, options_are_shared=len(options.raw) > 1)
+    datasets = _survey_all(options, options_are_shared=len(options.raw) > 1)
     describes_data = options.images or options.instrument or options.fills_gaps
     if len(options.raw) > 1 and describes_data and all(data.kind == "pairs" for data in datasets):
-        datasets = _survey_all(folder, options, options_are_shared=False)
-    datasets += [mean for data in datasets if data.keys.scans for mean in averaged_scans(data, folder)]
+        datasets = _survey_all(options, options_are_shared=False)
     if options.may_train_denoiser and not any(data.kind == "pairs" for data in datasets):
         movies = [data for data in datasets if data.opening.reading.frames]
         datasets += halves_of_movies(movies, folder)
     return with_unique_names(datasets)
 
 
-def _survey_all(folder: Path, options: InitOptions, options_are_shared: bool) -> list[RawData]:
+def _survey_all(options: InitOptions, options_are_shared: bool) -> list[RawData]:
     """Find and describe the datasets of each path, with the options that are meant for it."""
     sizes = _for_each_source("--voxel-size", options.sizes, options.raw)
     instruments = _for_each_source("--instrument", options.instrument, options.raw)
@@ -349,16 +326,17 @@ def _survey_all(folder: Path, options: InitOptions, options_are_shared: bool) ->
     canvas = len(options.instrument) == len(options.raw)
     found = []
     for raw, size, instrument, thickness in zip(options.raw, sizes, instruments, thicknesses, strict=True):
-        opening = replace(options.opening, size=size, canvas=canvas, images=options.images)
+        opening = replace(options.opening, voxel_size=size, instrument=instrument, thickness=thickness or 0)
+        opening = replace(opening, canvas=canvas, images=options.images)
         if options.training_factor:
             opening = replace(opening, factor=None)
-        stated = _stated_properties(options, opening, instrument, thickness)
+        stated = _stated_properties(options, opening)
         options_apply = canvas or not options_are_shared
         paths = [raw] if isinstance(raw, str) else raw
         if (
             options.may_train_denoiser
             and stated.kind != "volume"
-            and is_labelled_movie(paths[0], opening.reading)
+            and has_labelled_movie(paths, opening.reading)
         ):
             logger.info("%s: its time points are taken as frames of one field each", paths[0])
             opening = replace(opening, reading=opening.reading.but(frames=True))
@@ -368,33 +346,34 @@ def _survey_all(folder: Path, options: InitOptions, options_are_shared: bool) ->
             is_declared_otherwise=options_apply and stated.explicit,
             has_slices=options_apply and stated.kind == "volume",
         )
-        found += [(*each, instrument, thickness) for each in _find_inputs(paths, opening, stated, search)]
+        found += [(*each, thickness) for each in _find_inputs(paths, opening, stated, search)]
 
     # One voxel size among several datasets is meant for the volumes that lack theirs, if there are any.
     is_shared = len(options.sizes) == 1 and len(found) > 1 and not options.opening.override
-    needs_size = [is_shared and _lacks_size(dataset_input, opening) for dataset_input, opening, *_ in found]
-    datasets = []
-    for (dataset_input, opening, instrument, thickness), is_needed in zip(found, needs_size, strict=True):
-        size = opening.size if is_needed or not any(needs_size) else None
-        inspected = describe_dataset(dataset_input, folder, replace(opening, size=size))
-        datasets += [replace(data, instrument=instrument, thickness=thickness) for data in inspected]
-    return datasets
+    needs_size = [is_shared and _lacks_size(dataset_input, opening) for dataset_input, opening, _ in found]
+    datasets, averages = [], []
+    for (dataset_input, opening, thickness), is_needed in zip(found, needs_size, strict=True):
+        size = opening.voxel_size if is_needed or not any(needs_size) else None
+        with_slices = partial(replace, instrument=opening.instrument, thickness=thickness)
+        for data in describe_dataset(dataset_input, replace(opening, voxel_size=size)):
+            datasets.append(with_slices(data))
+            averages += map(with_slices, averaged_scans(data) if data.keys.scans else ())
+    return datasets + averages
 
 
 def _find_inputs(
     paths: Sequence[str], opening: SourceOptions, stated: DiscoveryOptions, search: PairSearch
 ) -> Iterator[tuple[InputDataset, SourceOptions]]:
-    """Yield the datasets at some paths, each with its options; only pairs with movies keep `frames`."""
+    """Yield the datasets at some paths, each with its options; only movies keep `frames`."""
     reading = opening.pair_reading
     options = replace(stated, reading=opening.reading, pairs=replace(search, reading=reading))
+    as_stored = replace(opening, reading=opening.reading.but(frames=False))
     for dataset_input in find_datasets(paths, options):
-        firsts = [listing.pairs[0] for listing in dataset_input.pairs]
-        files = [path for pair in firsts for path in (pair.moving, pair.fixed)]
+        files = [path for listing in dataset_input.pairs for path in listing.pairs[0].paths]
         if reading.frames and files and not any(is_movie(path, reading) for path in files):
-            as_stored = replace(opening, reading=opening.reading.but(frames=False))
             yield from _find_inputs([dataset_input.source], as_stored, stated, search)
         else:
-            yield dataset_input, opening
+            yield dataset_input, as_stored if dataset_input.is_still else opening
 
 
 def _lacks_size(dataset_input: InputDataset, opening: SourceOptions) -> bool:
@@ -405,21 +384,9 @@ def _lacks_size(dataset_input: InputDataset, opening: SourceOptions) -> bool:
     return source.shape[0] > 1 and None in complete_voxel_size(None, source.voxel_size)
 
 
-def _stated_properties(
-    options: InitOptions, opening: SourceOptions, instrument: Instrument | None, thickness: float | None
-) -> DiscoveryOptions:
+def _stated_properties(options: InitOptions, opening: SourceOptions) -> DiscoveryOptions:
     """Return what the options say about one path."""
-    request = Request(
-        None,
-        factor=opening.factor,
-        voxel_size=opening.size,
-        thickness=thickness or 0,
-        reading=opening.reading,
-        repair=opening.repair,
-        brightness=opening.brightness,
-        instrument=instrument,
-    )
-    stated = replace(DiscoveryOptions.from_request(request), canvas=opening.canvas)
+    stated = replace(DiscoveryOptions.from_request(opening), canvas=opening.canvas)
     if options.images:
         return replace(stated, kind="images", explicit=True, results="each" if options.sheet else None)
     return replace(stated, kind="volume", explicit=True) if options.fills_gaps else stated
@@ -446,11 +413,9 @@ def _complete_metadata(data: RawData, options: InitOptions, ask: AskFunction | N
         kinds: dict[str, DataKind] = {"v": "volume", "volume": "volume", "i": "images", "images": "images"}
         data = replace(data, kind=_ask_choice(ask, question, kinds))
     if data.kind != "volume":
-        data = replace(data, instrument=None, thickness=None)
-        pixel = data.size[1]  # separate images have no slice spacing
-        if pixel is None:  # denoising does not need a pixel size
-            return replace(data, size=PLACEHOLDER_VOXEL_SIZE, has_voxel_size=False)
-        return replace(data, size=(pixel, pixel, pixel)) if None in data.size else data
+        # Separate images have no slice spacing, and denoising does not need a pixel size.
+        has_size = data.size[1] is not None
+        return replace(data.with_cubic_voxels(), instrument=None, thickness=None, has_voxel_size=has_size)
     # A model, or the average of repeated scans, can be made without a voxel size unless gaps are filled.
     needs_size = options.opening.for_project and not data.opening.scans
     if ask is None and not (needs_size or options.fills_gaps or data.instrument or data.size[0]):
@@ -481,20 +446,18 @@ def _ask_choice[Answer](ask: AskFunction, question: str, answers: Mapping[str, A
 def _with_square_pixels(data: RawData) -> RawData:
     """Mark rectangular pixels for resampling to their shorter side."""
     z, y, x = data.whole_size
-    if data.kind == "pairs" or abs(y - x) <= SQUARE_TOLERANCE * y:
+    if data.kind == "pairs" or data.has_square_pixels:
         return data
     message = "%s: pixels are %g nm high and %g nm wide; they will be resampled to %g nm"
     logger.info(message, data.typed_path, y, x, min(y, x))
-    return replace(data, size=(min(y, x) if data.kind == "images" else z, y, x), has_rectangular_pixels=True)
+    opening = replace(data.opening, reading=data.opening.reading.but(square_pixels=True))
+    return replace(data, size=(min(y, x) if data.kind == "images" else z, y, x), opening=opening)
 
 
 def _as_isotropic(data: RawData) -> RawData:
     """Give a nearly isotropic volume cubic voxels, so that each of its slices is a target for training."""
-    if (
-        data.kind != "volume"
-        or data.has_rectangular_pixels
-        or not 1 / NEARLY_ISOTROPIC_RATIO < data.ratio < NEARLY_ISOTROPIC_RATIO
-    ):
+    is_near = 1 / NEARLY_ISOTROPIC_RATIO < data.ratio < NEARLY_ISOTROPIC_RATIO
+    if not (data.kind == "volume" and data.has_square_pixels and is_near):
         return data
     spacing, pixel, _ = data.size
     message = "%s: nearly isotropic, so its slices count as %g nm apart instead of %g nm"

@@ -1,12 +1,11 @@
 """How `init` opens a source: with the options of `enhance`, which become keys of its dataset."""
 
 from dataclasses import dataclass
-from fractions import Fraction
 from typing import Any
 
 from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
 from emdiffuse.acquisition.frames.sources import open_combined, open_repeated
-from emdiffuse.config.reading import DEFAULT_READING, PAIR_READING_KEYS, Reading
+from emdiffuse.config.reading import PAIR_READING_KEYS, Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.voxel_sizes import PartialVoxelSize, complete_voxel_size
 from emdiffuse.decision.request import Request
@@ -16,38 +15,20 @@ from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 
 
 @dataclass(frozen=True)
-class SourceOptions:
-    """The options of `init` that concern a source.
+class SourceOptions(Request):
+    """The options of `init` that concern a source: those of a request without a model, and a few more.
 
-    * repair: whether missing or unreadable slices are accepted.
-    * override: whether `size` may contradict the voxel size in the files.
-    * factor: the anisotropy factor, instead of a `size`.
-    * size: the voxel size (z, y, x) in nanometers.
     * canvas: whether slices may differ in size, and are then placed on a common canvas.
     * images: whether the slices are separate images.
-    * stripes, brightness: the other kinds of the key `repair`.
     * scans: the names of the repeated scans that are averaged.
     * for_project: whether a project is created. Otherwise only a model is made, which needs no pixel size.
     """
 
-    reading: Reading = DEFAULT_READING
-    repair: bool = False
-    override: bool = False
-    tissue_mask: str | None = None
-    factor: Fraction | None = None
-    size: PartialVoxelSize | None = None
+    model: None = None
     canvas: bool = False
     images: bool = False
-    stripes: bool = False
-    brightness: bool = False
     scans: tuple[str, ...] = ()
     for_project: bool = True
-
-    @classmethod
-    def of(cls, request: Request) -> SourceOptions:
-        """Return the options that a request has in common with `init`."""
-        keys = ("reading", "repair", "override", "tissue_mask", "factor", "stripes", "brightness")
-        return cls(**{key: getattr(request, key) for key in keys})
 
     def open(self, path: str) -> Source:
         """Open a source as its conversion will."""
@@ -57,9 +38,9 @@ class SourceOptions:
 
     def size_of(self, source: Source, is_volume: bool) -> PartialVoxelSize:
         """Return the voxel size from the options and the source, which must agree."""
-        z, y, x = complete_voxel_size(self.size, source.voxel_size)
+        z, y, x = complete_voxel_size(self.voxel_size, source.voxel_size)
         if self.factor and is_volume:
-            if self.size:
+            if self.voxel_size:
                 raise ConfigError("give either `--factor` or `--voxel-size`, not both")
             if not self.for_project:
                 y, x = y or UNKNOWN_PIXEL_SIZE, x or UNKNOWN_PIXEL_SIZE
@@ -85,15 +66,9 @@ class SourceOptions:
         )
 
     def dataset_keys(self, is_volume: bool) -> dict[str, Any]:
-        """Return the keys of a dataset for these options, apart from those about the size of its voxels."""
-        changed = set(self.reading.changed) - {"square_pixels"}
-        keys = self.reading.model_dump(mode="json", include=changed, exclude_none=True)
-        repairs = {
-            "slices": self.repair and is_volume,
-            "stripes": self.stripes,
-            "brightness": self.brightness and is_volume,
-        }
-        if kinds := [kind for kind, is_chosen in repairs.items() if is_chosen]:
+        """Return the keys of a dataset for these options, apart from its voxel size and its instrument."""
+        keys = self.reading.model_dump(mode="json", include=set(self.reading.changed), exclude_none=True)
+        if kinds := [kind for kind in self.repairs if is_volume or kind == "stripes"]:
             keys["repair"] = True if kinds == ["slices"] else kinds
         if self.tissue_mask:
             keys["tissue_mask"] = self.tissue_mask
@@ -102,14 +77,6 @@ class SourceOptions:
         return keys
 
     @property
-    def averages(self) -> bool:
-        """Whether scans or frames are averaged."""
-        return bool(self.scans) or self.reading.frames
-
-    @property
     def pair_reading(self) -> Reading:
         """The reading options that apply to pairs."""
         return Reading(**{key: getattr(self.reading, key) for key in PAIR_READING_KEYS})
-
-
-DEFAULT_SOURCE_OPTIONS = SourceOptions()

@@ -367,7 +367,7 @@ def with_given_model(datasets: Sequence[RawData], given: GivenModel) -> ModelPro
 def _test_pairs(pairs: RawData) -> RawData:
     """Return the pairs of a folder that score a finished model: those that are named for testing, or all."""
     only = pairs.reserved_for_testing or pairs.keys.only
-    return replace(pairs, reserved_for_testing=(), keys=replace(pairs.keys, only=only))
+    return replace(pairs, reserved_for_testing=(), keys=pairs.keys.but(only=only))
 
 
 def _large_enough_to_train(stacks: Sequence[RawData]) -> tuple[RawData, ...]:

@@ -84,7 +84,7 @@ def fine_tuning_settings(
 
     A gap-filling model is trained with the slice thickness and the noise of the volumes that it will restore.
     """
-    shape = smallest_shape(proposal)
+    shape = min((data.shape for data in proposal.sources), key=lambda shape: min(shape[1:]))
     side = min(shape[1:])
     keys: dict[str, Any] = fine_tuning_recipe(model.task, start, device, side, model.noisy)
     patches = keys["patches"]
@@ -104,11 +104,6 @@ def fine_tuning_settings(
     )
     keys["augmentation"]["disturbances"] = measure_disturbances(volume, thick > 0, *isotropic)
     return {"thickness": thick if thin == thick else [thin, thick], **keys}
-
-
-def smallest_shape(proposal: ModelProposal) -> tuple[int, int, int]:
-    """Return the shape of the training data whose images have the shortest side."""
-    return min((data.shape for data in proposal.sources), key=lambda shape: min(shape[1:]))
 
 
 def fitting_patch_size(patches: Patches, shape: Sequence[int], margin: int, fewest_rows: int = 0) -> int:

@@ -2,31 +2,32 @@
 
 Shapes are (z, y, x), voxel sizes (z, y, x) in nanometers, None if unknown. A *pair* is a noisy or coarse
 image (`moving`) and a clean one (`fixed`) of the same *field* of view. Pairs are of one *kind* if they have
-the same ratio of pixel sizes (`scale`). The workflow `folder` is that of the new project.
+the same ratio of pixel sizes (`scale`).
 """
 
 import os
 import re
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import groupby
 from pathlib import Path
-from typing import Any, Literal
+from typing import Literal
 
+from emdiffuse.acquisition.conversion.sizes import square_voxel_size
 from emdiffuse.acquisition.discovery import InputDataset, with_distinct_names
-from emdiffuse.acquisition.frames.sources import files_of_scans, open_pair_image
+from emdiffuse.acquisition.frames.sources import files_of_scans
 from emdiffuse.acquisition.image_pairs import log_partners, typical_pair
-from emdiffuse.acquisition.pairs.layouts import HALVES, PairFiles, PairListing, find_fields
+from emdiffuse.acquisition.pairs.layouts import HALVES, PairListing, find_fields
+from emdiffuse.acquisition.pairs.names import PairFiles
 from emdiffuse.acquisition.pairs.purpose import are_consecutive, check_sides
 from emdiffuse.acquisition.pairs.words import find_test_names
+from emdiffuse.config.datasets import Pairs
 from emdiffuse.config.extensions import uncompressed_name
 from emdiffuse.config.instruments import MAX_ISOTROPIC_RATIO, Instrument
 from emdiffuse.config.names import sanitise_name
-from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source, without_wildcards
-from emdiffuse.config.voxel_sizes import complete_voxel_size
-from emdiffuse.project.creation.opening import DEFAULT_SOURCE_OPTIONS, SourceOptions
+from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE, complete_voxel_size
+from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import require_intensities
 from emdiffuse.readers.listing import pattern_covering
@@ -38,26 +39,10 @@ from emdiffuse.runtime.wording import abbreviated_list, plural
 from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 
 DataKind = Literal["volume", "images", "pairs"]
-UNKNOWN_VOXEL_SIZE: Size = (None, None, None)
 MIN_SPECIMENS = 3
 """Number of specimens from which whole ones can be spared for testing."""
-MAX_SUBFOLDERS = 20
-"""Number of subfolders up to which each is checked for pairs of another scale."""
 MAX_TESTED_DATASETS = 3
 """Number of datasets on which a model without a project is tested; each takes up to a minute."""
-
-
-@dataclass(frozen=True)
-class PairsKeys:
-    """The keys of `pairs` in the configuration, apart from `roles`, that a folder needs.
-
-    `only` selects the pairs of one kind, and `scale` is stated if the images do not reveal it.
-    """
-
-    scans: tuple[str, ...] | None = None
-    scale: int | None = None
-    only: tuple[str, ...] = ()
-    keep_going: bool = False
 
 
 @dataclass(frozen=True)
@@ -66,38 +51,32 @@ class RawData:
 
     * typed_path: the path as the user gave it, for messages.
     * found: the result of `acquisition.discovery`.
-    * source: the path for the configuration.
     * shape: (z, y, x); for pairs, their number followed by the shape of a clean image.
     * size: the voxel size; only a placeholder unless `has_voxel_size` is set.
     * scale: for pairs, the ratio of the two pixel sizes.
-    * has_rectangular_pixels: whether the pixels are rectangular, and will be made square.
     * thickness: that of a slice, as a fraction of the slice spacing.
     * groups: for each specimen or field, the names that select its pairs.
     * alignment: the method for the configuration, if the default would not do.
     * reserved_for_testing: the names that select the pairs which the owner keeps for testing.
-    * further_keys: the configuration keys for the options in `opening`.
+    * keys: for pairs, that section of the configuration.
     """
 
     typed_path: str
     found: InputDataset
     name: str
-    source: str
     kind: DataKind
     shape: tuple[int, int, int]
     dtype: str
-    size: Size = UNKNOWN_VOXEL_SIZE
+    size: Size = UNKNOWN_SIZE
     scale: int = 1
-    has_rectangular_pixels: bool = False
     thickness: float | None = None
     has_voxel_size: bool = True
     groups: tuple[tuple[str, ...], ...] = ()
-    roles: tuple[str, ...] | None = None
     instrument: Instrument | None = None
     alignment: str | None = None
-    keys: PairsKeys = PairsKeys()
+    keys: Pairs = field(default_factory=lambda: Pairs(folder=""))
     reserved_for_testing: tuple[str, ...] = ()
-    opening: SourceOptions = DEFAULT_SOURCE_OPTIONS
-    further_keys: dict[str, Any] = field(default_factory=dict, hash=False)
+    opening: SourceOptions = field(default_factory=SourceOptions)
 
     def open_source(self) -> Source:
         """Open the source."""
@@ -121,6 +100,11 @@ class RawData:
         """Slice spacing over the shorter side of a pixel; the voxel size must be known."""
         z, y, x = self.whole_size
         return round(z / min(y, x), 6)  # so that 19.8 / 3.3 is whole
+
+    @property
+    def has_square_pixels(self) -> bool:
+        """Whether the pixels need no resampling; the voxel size must be known."""
+        return square_voxel_size(self.whole_size) == self.size
 
     @property
     def slice_thickness(self) -> float:
@@ -151,46 +135,31 @@ class RawData:
         return f"{self.typed_path}: {description} {y} x {x} pixels, {self.dtype}{size}"
 
 
-def describe_dataset(
-    dataset_input: InputDataset, folder: Path, opening: SourceOptions = DEFAULT_SOURCE_OPTIONS
-) -> list[RawData]:
-    """Describe a dataset, or each kind of pairs in it; sources are made relative to the workflow `folder`."""
+def describe_dataset(dataset_input: InputDataset, opening: SourceOptions) -> list[RawData]:
+    """Describe a dataset, or each kind of pairs in it."""
     if not dataset_input.pairs:
-        return [_describe_source(dataset_input, folder, opening)]
-    directory = Path(dataset_input.source)
-    listings = dataset_input.pairs
-    if len(listings) > 1:  # a series with two magnifications
-        kinds = [(listing, PairsKeys(scale=scale)) for scale, listing in enumerate(listings, 1)]
-    else:
-        kinds = _divide_by_scale(directory, listings[0], opening.pair_reading)
-    datasets = [describe_pairs(directory, folder, listing, keys, opening) for listing, keys in kinds]
-    return [replace(data, name=f"{data.name}_{data.scale}x") for data in datasets] if kinds[1:] else datasets
+        return [_describe_source(dataset_input, opening)]
+    datasets = [describe_pairs(dataset_input.source, listing, opening) for listing in dataset_input.pairs]
+    if len(datasets) == 1:
+        return datasets
+    return [  # a series with two magnifications
+        replace(data, name=f"{data.name}_{data.scale}x", keys=data.keys.but(scale=data.scale))
+        for data in datasets
+    ]
 
 
-def _describe_source(dataset_input: InputDataset, folder: Path, opening: SourceOptions) -> RawData:
-    source = dataset_input.opened or opening.open(dataset_input.source)
-    require_intensities(source, opening.reading)
+def _describe_source(dataset_input: InputDataset, opening: SourceOptions) -> RawData:
     path = dataset_input.source
+    source = dataset_input.opened or opening.open(path)
+    require_intensities(source, opening.reading)
     is_volume = source.shape[0] > 1 and not opening.images
     kind: DataKind = "volume" if is_volume else "images"
     size = opening.size_of(source, is_volume)
-    keys = opening.dataset_keys(is_volume)
-    for key in keys.keys() & {"damage_mask", "tissue_mask"}:
-        keys[key] = path_for_config(keys[key], folder)
-    data = RawData(
-        path,
-        dataset_input,
-        _dataset_name(path),
-        path_for_config(path, folder),
-        kind,
-        source.shape,
-        source.dtype.name,
-        size,
-    )
-    return replace(data, opening=opening, further_keys=keys)
+    name = _dataset_name(path)
+    return RawData(path, dataset_input, name, kind, source.shape, source.dtype.name, size, opening=opening)
 
 
-def averaged_scans(data: RawData, folder: Path) -> list[RawData]:
+def averaged_scans(data: RawData) -> list[RawData]:
     """Return the averages of some repeated scans, as data to restore; consecutive slices form a volume.
 
     A scan that has no partner, or cannot be averaged with it, is restored alone.
@@ -198,127 +167,94 @@ def averaged_scans(data: RawData, folder: Path) -> list[RawData]:
     (listing,) = data.found.pairs
     files = [Path(file) for file in listing.files()]
     if listing.pairs[0].page is None and are_consecutive(listing, data.opening.pair_reading):
-        return [_average_of(files, f"{data.name}_mean", data, folder)]
+        return [_average_of(files, f"{data.name}_mean", data)]
     root = Path(data.typed_path)
     fields = listing.fields if data.opening.for_project else listing.fields[:MAX_TESTED_DATASETS]
     lone = [root / name for name in listing.unpaired if root / name not in files]
     averages = []
     for each in progress(fields, len(fields), "averaging scans", "field"):
         try:
-            averages.append(_average_of(each.scans, each.name, data, folder))
+            averages.append(_average_of(each.scans, each.name, data))
         except DataError as error:
             logger.warning("%s (they are not averaged)", error)
             lone += each.scans
-    scans = [_describe_source(InputDataset.from_source(file, root), folder, data.opening) for file in lone]
-    return averages + [replace(scan, instrument=data.instrument, thickness=data.thickness) for scan in scans]
+    return averages + [_describe_source(InputDataset.from_source(file, root), data.opening) for file in lone]
 
 
-def _average_of(files: Sequence[Path], name: str, data: RawData, folder: Path) -> RawData:
+def _average_of(files: Sequence[Path], name: str, data: RawData) -> RawData:
     """Return the average of some files of the repeated scans `data`."""
     opening = replace(data.opening, scans=data.keys.scans or ())
     pattern = pattern_covering(files)
     if set().union(*files_of_scans(pattern, opening.scans)) != set(files):
         raise DataError(f"{pattern}: the names do not show which scans belong together; name partners alike")
-    average = _describe_source(InputDataset.from_source(pattern), folder, opening)
-    average = replace(average, found=InputDataset.from_source(data.typed_path), name=sanitise_name(name))
-    return replace(average, instrument=data.instrument, thickness=data.thickness)
+    average = _describe_source(InputDataset.from_source(pattern), opening)
+    return replace(average, found=InputDataset.from_source(data.typed_path), name=sanitise_name(name))
 
 
-def halves_of_movies(movies: Sequence[RawData], folder: Path) -> Iterator[RawData]:
+def halves_of_movies(movies: Sequence[RawData], project: Path) -> Iterator[RawData]:
     """Yield the pairs of the even and the odd frames of some movies, for each folder that holds them."""
     for root, members in groupby(movies, lambda data: data.found.root):
         first, *others = members
         paths = {Path(data.typed_path) for data in (first, *others)}
         listing = find_fields(root, scans=HALVES, reading=first.opening.pair_reading)
         names = tuple(pair.name for pair in listing.pairs if pair.moving in paths)
-        will_hold_results = folder.resolve().is_relative_to(root.resolve())
+        will_hold_results = project.resolve().is_relative_to(root.resolve())
         only = names if will_hold_results or len(names) < len(listing.pairs) else ()
         listing = listing.select({"only": only} if only else {}, root)
-        pairs = describe_pairs(root, folder, listing, PairsKeys(HALVES, only=only), first.opening)
-        yield replace(pairs, name=f"{pairs.name}_halves")
+        pairs = describe_pairs(str(root), listing, first.opening)
+        yield replace(pairs, name=f"{pairs.name}_halves", keys=pairs.keys.but(only=only))
 
 
 def input_stacks(data: RawData) -> Iterator[RawData]:
     """Yield the stacks whose pages are the inputs of pairs for denoising."""
+    opening = SourceOptions(reading=data.opening.pair_reading)
     for listing in data.found.pairs if data.scale == 1 and not data.keys.scans else ():
         stacks = dict.fromkeys(pair.moving for pair in listing.pairs if pair.page is not None)
         for number, path in enumerate(stacks):
-            stack = _describe_source(
-                InputDataset.from_source(path), Path(), SourceOptions(data.opening.pair_reading)
-            )
+            stack = _describe_source(InputDataset.from_source(path), opening)
             yield replace(stack.with_cubic_voxels(), name=f"{data.name}_stack_{number}")
 
 
-def _divide_by_scale(
-    directory: Path, listing: PairListing, reading: Reading
-) -> list[tuple[PairListing, PairsKeys]]:
-    """Divide pairs whose subfolders differ in the ratio of their sizes."""
-    whole = [(listing, PairsKeys(scans=listing.scans))]
-    # Take one pair from each subfolder, and compare the widths of its two images.
-    examples = {pair.name.partition("/")[0]: pair for pair in listing.pairs}
-    in_subfolders = all((directory / name).is_dir() for name in examples)
-    if listing.scans or not in_subfolders or len(examples) > MAX_SUBFOLDERS:
-        return whole
-    subfolders = defaultdict(list)
-    for name, pair in examples.items():
-        coarse, fine = (open_pair_image(path, reading).shape[2] for path in (pair.moving, pair.fixed))
-        subfolders[round(fine / coarse)].append(name)
-    if len(subfolders) == 1:
-        return whole
-    selections = [tuple(names) for _, names in sorted(subfolders.items())]
-    return [(listing.select({"only": names}, directory), PairsKeys(only=names)) for names in selections]
-
-
-def describe_pairs(
-    directory: Path, folder: Path, listing: PairListing, keys: PairsKeys, opening: SourceOptions
-) -> RawData:
-    """Return the dataset for pairs of one kind.
-
-    * directory: the folder that holds the pairs.
-    * folder: the workflow folder, to which the source is made relative.
-    """
-    path = str(directory)
+def describe_pairs(directory: str, listing: PairListing, opening: SourceOptions) -> RawData:
+    """Return the dataset for the pairs of one kind in a directory."""
+    path = str(Path(directory))
     reading = opening.pair_reading
     if opening.for_project:  # whose conversion, which says the same, comes much later
-        check_sides(directory, listing, reading)
+        check_sides(path, listing, reading)
         log_partners(path, listing.pairs)
     typical = typical_pair(listing, reading)
+    _, clean = typical.sources
     _, target = typical.at_scale(typical.scale, reading.crop)
-    if typical.scale > 2:
-        keys = replace(keys, scale=typical.scale)
+    scale = typical.scale if typical.scale > 2 else None
+    keys = Pairs(folder=path, roles=listing.roles, scans=listing.scans, scale=scale)
 
     # Find the pairs whose names reserve them for testing.
     names = [pair.name for pair in listing.pairs]
     marks = find_test_names([*names, *listing.unpaired])
-    reserved_for_testing = tuple(dict.fromkeys(marks[name] for name in names if name in marks))
+    reserved = tuple(dict.fromkeys(marks[name] for name in names if name in marks))
     if all(name in marks for name in names):
-        reserved_for_testing = ()
-    if reserved_for_testing:
-        logger.info(
-            "%s: %s will not be trained on, as its name asks", path, abbreviated_list(reserved_for_testing, 3)
-        )
+        reserved = ()
+    if reserved:
+        logger.info("%s: %s will not be trained on, as its name asks", path, abbreviated_list(reserved, 3))
     if listing.unpaired:
         logger.warning(
             "%s: %s will be left out, for lack of a partner", path, abbreviated_list(listing.unpaired, 3)
         )
-        keys = replace(keys, keep_going=True)
+        keys = keys.but(keep_going=True)
     height, width = target.shape
     return RawData(
         typed_path=path,
         found=replace(InputDataset.from_source(path), pairs=(listing,)),
         name=_dataset_name(path),
-        source=path_for_config(path, folder),
         kind="pairs",
         shape=(len(listing.pairs), height, width),
         dtype=target.dtype.name,
-        size=complete_voxel_size(opening.size, typical.sources[1].voxel_size),  # that of the clean image
+        size=complete_voxel_size(opening.voxel_size, clean.voxel_size),
         scale=typical.scale,
         groups=_independent_groups(listing.pairs),
-        roles=listing.roles,
         keys=keys,
-        reserved_for_testing=reserved_for_testing,
+        reserved_for_testing=reserved,
         opening=opening,
-        further_keys=SourceOptions(reading).dataset_keys(is_volume=False),
     )
 
 

@@ -8,8 +8,9 @@ module writes for a machine with two cores and for an unknown cluster.
 import builtins
 import csv
 import io
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
+from typing import Any
 
 import jinja2
 import yaml
@@ -19,17 +20,18 @@ from emdiffuse.config.shipped import SHIPPED_TASKS, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.costs.work import MAX_GPU_THREADS, cores_per_gpu
 from emdiffuse.project.creation.cluster import ClusterSettings
-from emdiffuse.project.creation.entries import GIVEN_DENOISER_ENTRY, MAX_SHIPPED_ZOOM, RestorationEntry
+from emdiffuse.project.creation.entries import GIVEN_DENOISER_ENTRY, RestorationEntry, restoration_entry
 from emdiffuse.project.creation.holding_out import held_out_names
+from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain
-from emdiffuse.project.creation.survey import RawData
+from emdiffuse.project.creation.survey import RawData, path_for_config
 from emdiffuse.project.estimation.workload import MAX_OPENED_DATASETS
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.version import __version__
 
-MAX_INLINE_DATASETS = 1
-"""Maximum number of restored datasets in the configuration itself; more are written to a sheet."""
+MAX_SHIPPED_ZOOM = 2
+"""Largest ratio of the pixel sizes at which a shipped model restores pairs."""
 FORMULA_PREFIXES = ("=", "+", "-", "@")
 """First characters by which spreadsheets recognise a formula."""
 SNAKEMAKE_NAMES = ("attempt", "branch", "collect", "evaluate", "exists", "lookup", "threads", "wildcards")
@@ -45,23 +47,17 @@ def _render(template: str, **values: object) -> str:
         undefined=jinja2.StrictUndefined,
     )
     environment.filters.update(
-        number=lambda value: f"{value:.15g}",
         quoted=_yaml_string,
         flow=_yaml_line,
-        held_out=held_out_names,
         resource=_resource_value,
     )
     return environment.get_template(template).render(values)
 
 
 def config_text(
-    proposal: ModelProposal,
-    entries: list[RestorationEntry],
-    denoiser: GivenModel | None,
-    sheet: bool,
-    thorough: bool,
+    proposal: ModelProposal, folder: Path, denoiser: GivenModel | None, sheet: bool, thorough: bool
 ) -> str:
-    """Return the text of ``config.yaml``.
+    """Return the text of ``config.yaml`` in a `folder`.
 
     * denoiser: the model that ``--denoiser`` names.
     * sheet: whether the restored datasets are listed in a sample sheet instead.
@@ -71,6 +67,8 @@ def config_text(
     supporting = (data for part in proposal.parts for data in (*part.training, *part.tests))
     training = [data for data in supporting if data not in proposal.restored]
     tested = [data for part in proposal.parts for data in part.tested]
+    datasets = [*listed, *(_without_tests(data, data in tested) for data in training), *map(_tests, tested)]
+    entries = [restoration_entry(data, proposal, denoiser) for data in proposal.restored]
     # If the user has named no model and none is trained, the workflow chooses the models itself.
     is_decided = isinstance(proposal.model, GivenModel) and not proposal.model.named
     is_checked_by_default = _fills_gaps_of_all(proposal, entries)
@@ -85,18 +83,45 @@ def config_text(
         version=__version__,
         reason="".join(filter(str.isprintable, proposal.reason[0].upper() + proposal.reason[1:])),
         sheet=sheet,
-        datasets=[*listed, *training],
+        datasets=[(data, _dataset_keys(data, folder)) for data in datasets],
+        derived=[data for part in proposal.parts for data in part.derived],
         thorough=thorough,
-        tested=tested,
         parts=() if is_decided else proposal.parts,
         baselines=_baselines(proposal, thorough),
         shipped_tasks=SHIPPED_TASKS,
         tasks=TASKS,
-        entries=entries,
+        entries=[asdict(entry) for entry in entries],
         is_checked_by_default=is_checked_by_default,
         others={GIVEN_DENOISER_ENTRY: denoiser} if denoiser else {},
         noisy=isinstance(proposal.model, ModelToTrain) and proposal.model.noisy,
     )
+
+
+def _without_tests(data: RawData, is_tested: bool) -> RawData:
+    if not (is_tested or data.reserved_for_testing):
+        return data
+    return replace(data, keys=data.keys.but(without=tuple(held_out_names(data))))
+
+
+def _tests(data: RawData) -> RawData:
+    return replace(data, name=f"{data.name}_test", keys=data.keys.but(only=tuple(held_out_names(data))))
+
+
+def _dataset_keys(data: RawData, folder: Path) -> dict[str, Any]:
+    """Return the keys of a dataset, apart from its voxel size and alignment, with paths from a `folder`."""
+    source = path_for_config(data.typed_path, folder)
+    if data.kind == "pairs":
+        pairs = data.keys.but(folder=source).model_dump(mode="json", exclude_defaults=True)
+        return {"pairs": pairs} | SourceOptions(reading=data.opening.pair_reading).dataset_keys(False)
+    keys = {
+        "source": source,
+        "images": data.kind == "images" or None,
+        "instrument": data.instrument and data.instrument.value,
+        "slice_thickness": data.thickness,
+        **data.opening.dataset_keys(data.kind == "volume"),
+    }
+    masks = {key: path_for_config(keys[key], folder) for key in keys.keys() & {"damage_mask", "tissue_mask"}}
+    return {key: value for key, value in (keys | masks).items() if value is not None}
 
 
 def _fills_gaps_of_all(proposal: ModelProposal, entries: list[RestorationEntry]) -> bool:
@@ -126,6 +151,8 @@ def _baselines(proposal: ModelProposal, always: bool) -> dict[str, tuple[str, li
 
 def _yaml_line(value: object) -> str:
     """Return a value as one line of YAML; a name is quoted only if it would be read as something else."""
+    if isinstance(value, float):
+        return f"{value:.15g}"
     text = yaml.safe_dump(value, default_flow_style=True, sort_keys=False, allow_unicode=True, width=10**6)
     return text.splitlines()[0]
 
@@ -152,9 +179,9 @@ def _resource_value(text: str) -> str:
     return _yaml_line(text) if text[:1].isalpha() and text.isprintable() else _yaml_string(text)
 
 
-def sheet_text(restored: tuple[RawData, ...]) -> str:
-    """Return ``datasets.tsv``."""
-    rows = [_sheet_row(data) for data in restored]
+def sheet_text(restored: tuple[RawData, ...], folder: Path) -> str:
+    """Return ``datasets.tsv`` in a `folder`."""
+    rows = [_sheet_row(data, folder) for data in restored]
     keys = dict.fromkeys(key for row in rows for key in row)
     columns = [key for key in keys if key in ("z", "y", "x", "images") or any(row.get(key) for row in rows)]
     text = io.StringIO()
@@ -164,29 +191,20 @@ def sheet_text(restored: tuple[RawData, ...]) -> str:
     return text.getvalue()
 
 
-def _sheet_row(data: RawData) -> dict[str, str]:
+def _sheet_row(data: RawData, folder: Path) -> dict[str, str]:
     """Return the cells of a dataset, with a prefix where one would be misread, as a formula for example."""
+    keys = _dataset_keys(data, folder)
+    source = keys.pop("source")
+    sides = [f"{side:.15g}" if data.has_voxel_size or data.kind == "volume" else "" for side in data.size]
     return {
         "name": f"'{data.name}" if data.name.startswith((*FORMULA_PREFIXES, "#")) else data.name,
-        "source": f"./{data.source}"
-        if data.source.startswith((*FORMULA_PREFIXES, " ", "'"))
-        else data.source,
-        **{
-            axis: f"{side:.15g}" if data.has_voxel_size or data.kind == "volume" else ""
-            for axis, side in zip("zyx", data.size, strict=True)
-        },
+        "source": f"./{source}" if source.startswith((*FORMULA_PREFIXES, " ", "'")) else source,
+        **dict(zip("zyx", sides, strict=True)),
         "override": "true" if data.opening.override else "",
-        "images": "true" if data.kind == "images" else "",
-        "square_pixels": "true" if data.has_rectangular_pixels else "",
-        "instrument": data.instrument or "",
-        "slice_thickness": "" if data.thickness is None else f"{data.thickness:g}",
+        "images": "",
         "alignment": data.alignment or "",
-        **{key: _sheet_cell(value) for key, value in data.further_keys.items()},
+        **{key: value if isinstance(value, str) else _yaml_line(value) for key, value in keys.items()},
     }
-
-
-def _sheet_cell(value: object) -> str:
-    return value if isinstance(value, str) else _yaml_line(value)
 
 
 def local_profile(cores: int, gpus: int, datasets: int = 1) -> str:

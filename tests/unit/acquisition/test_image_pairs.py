@@ -13,7 +13,8 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition import image_pairs
 from emdiffuse.acquisition.image_pairs import acquire_pairs
-from emdiffuse.acquisition.pairs.layouts import PairFiles, find_fields
+from emdiffuse.acquisition.pairs.layouts import find_fields
+from emdiffuse.acquisition.pairs.names import PairFiles
 from emdiffuse.imaging.matching import rescale_image
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.stores.facts import PairField
@@ -65,7 +66,7 @@ def test_known_layouts_are_found(tmp_path, layout):
 
 def test_summary_counts_specimens_and_levels(tmp_path):
     listing = find_fields(write(tmp_path, published("noise_level", images=1)))
-    assert listing.summary() == "found 2 cells x 2 noise levels, 4 pairs"
+    assert listing.summary() == "found 4 pairs of 2 fields"
 
 
 def test_series_of_two_magnifications_are_paired(tmp_path):
@@ -81,7 +82,7 @@ def test_series_of_two_magnifications_are_paired(tmp_path):
         ]
         assert {pair.fixed.name for pair in result.pairs} == {"Brain__4w_09.tif"}
         assert {pair.level for pair in result.pairs} == {f"dwell_time_{n}" for n in (1, 2)}
-    assert enlarge.summary() == "found 2 specimens x 2 dwell times, 4 pairs"
+    assert enlarge.summary() == "found 4 pairs of 2 fields"
     acquire_pairs(str(folder), VOXEL, tmp_path / "a.ome.zarr", "a", scale=2)
     pairs = open_pairs(tmp_path / "a.ome.zarr")
     assert pairs.scale == 2

@@ -1,7 +1,5 @@
 """No entrance restores a segmentation, unless the user says that it is an image."""
 
-from pathlib import Path
-
 import numpy as np
 import pytest
 import tifffile
@@ -49,9 +47,7 @@ def in_a_project(**keys):
 
 
 def at_init(**keys):
-    (data,) = describe_dataset(
-        InputDataset.from_source("a.tif"), Path(), SourceOptions(reading=Reading(**keys))
-    )
+    (data,) = describe_dataset(InputDataset.from_source("a.tif"), SourceOptions(reading=Reading(**keys)))
     return data
 
 

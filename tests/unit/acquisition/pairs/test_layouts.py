@@ -12,8 +12,8 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.acquisition.pairs import layouts
-from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing, find_fields
-from emdiffuse.acquisition.pairs.names import files_by_field
+from emdiffuse.acquisition.pairs.layouts import PairListing, find_fields
+from emdiffuse.acquisition.pairs.names import PairFiles, files_by_field
 from emdiffuse.config import Model
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.imaging.matching import rescale_image
@@ -129,7 +129,7 @@ def test_init_takes_the_roles_of_the_folders_that_have_them(tmp_path):
         save(tmp_path / name / f"{number}.tif", noisy(field(number) + len(name) + ord(name[-1]) % 2))
     raw = (str(tmp_path / "pairs"), str(tmp_path / "scans"))
     proposal = initialise(tmp_path / "project", InitOptions(raw, images=True, roles=("b", "a")))
-    assert proposal.training[0].roles == ("b", "a") and proposal.restored
+    assert proposal.training[0].keys.roles == ("b", "a") and proposal.restored
 
 
 @pytest.mark.parametrize(
@@ -205,7 +205,7 @@ def test_known_layout_ignores_hidden_folders_and_other_files():
         Path(f"c/l/wf_{number}.txt").touch()
     pair = PairFiles("c/l/1", "c", "l", Path("c/l/wf_1.tif"), Path("c/l/GT_1.tif"), "c/1")
     assert find_fields(HERE) == PairListing((pair,), ("c/l/wf_2.tif", "c/l/gt_3.tif"))
-    assert "1 specimen x 1 level, 1 pair; 2 images" in find_fields(HERE).summary()
+    assert "1 pair of 1 field; 2 images" in find_fields(HERE).summary()
 
 
 def test_only_results_that_are_named_as_such_are_no_partners():
@@ -283,7 +283,7 @@ def test_single_series_is_paired_unless_numbers_count_slices():
     )
     assert find_fields(HERE) == PairListing(pairs, ("r/b_1.tif",))
     with pytest.raises(layouts.NoPairsError):
-        find_fields(HERE, pair_numbers=False)
+        find_fields(HERE, ruled_out=["numbers"])
 
 
 @pytest.mark.parametrize(
@@ -321,7 +321,7 @@ def test_detectors_are_paired_only_on_request(names):
         scan(name, noise)
     assert len(find_fields(HERE).pairs) == 1
     with pytest.raises(layouts.DetectorsError, match="look like two detectors"):
-        find_fields(HERE, pair_detectors=False)
+        find_fields(HERE, ruled_out=["detectors"])
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.acquisition.pairs.names import InputSide
+from emdiffuse.acquisition.pairs.names import InputSide, PairFiles
 from emdiffuse.acquisition.pairs.pixels import PairComparison, PairImages, compare_files
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.imaging.matching import FieldMatch
@@ -35,6 +35,10 @@ def saved(folder, *images):
     for file, image in zip(files, images, strict=True):
         np.save(file, image)
     return files
+
+
+def files_of(folder, *images, **fields):
+    return PairFiles("a", "", "", *saved(folder, *images), "a", **fields)
 
 
 def compared(folder, *images):
@@ -105,7 +109,9 @@ def test_target_of_another_type_gets_the_intensities_of_its_input():
 
 def test_data_bar_takes_the_same_fraction_of_both_images(tmp_path):
     """A bar of 2 rows is a fifth of the input, and so it is 4 rows of the target."""
-    images = PairImages.read(saved(tmp_path, ramp(5, 10, 12), ramp(5, 20, 24)), 1, False, Reading(data_bar=2))
+    images = PairImages.read(
+        files_of(tmp_path, ramp(5, 10, 12), ramp(5, 20, 24), page=1), Reading(data_bar=2)
+    )
     np.testing.assert_array_equal(images.moving, ramp(5, 10, 12)[1, :8])
     np.testing.assert_array_equal(images.fixed, ramp(5, 20, 24)[1, :16])
 
@@ -115,7 +121,7 @@ def test_data_bar_takes_the_same_fraction_of_both_images(tmp_path):
     [(True, (8, 12), np.s_[2:6, 3:9]), (False, (8, 12), np.s_[:]), (True, (16, 24), np.s_[:])],
 )
 def test_wide_input_of_the_size_of_its_target_is_cropped_to_its_middle(tmp_path, wide, fixed, kept):
-    images = PairImages.read(saved(tmp_path, ramp(8, 12), ramp(*fixed)), None, wide, Reading())
+    images = PairImages.read(files_of(tmp_path, ramp(8, 12), ramp(*fixed), wide=wide), Reading())
     np.testing.assert_array_equal(images.moving, ramp(8, 12)[kept])
 
 
@@ -156,4 +162,4 @@ def test_blurred_image_is_recognised(tmp_path):
 )
 def test_stack_or_blank_image_is_refused(tmp_path, values, reason):
     with pytest.raises(DataError, match=reason):
-        PairImages.read(saved(tmp_path, values, ramp(8, 9)), None, False, Reading())
+        PairImages.read(files_of(tmp_path, values, ramp(8, 9)), Reading())

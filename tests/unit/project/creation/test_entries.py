@@ -18,7 +18,7 @@ PUBLISHED = replace(DENOISE, settings={"recipe": "published"})
 
 
 def data(kind="volume", spacing=40, name="a", **fields):
-    return RawData(name, None, name, name, kind, (9, 64, 64), "uint8", (spacing, 10, 10), **fields)
+    return RawData(name, None, name, kind, (9, 64, 64), "uint8", (spacing, 10, 10), **fields)
 
 
 @pytest.mark.parametrize(

@@ -92,6 +92,26 @@ def folders_of_frames():
             save(f"raw/field_{number}/frame_{index}.tif", frame)
 
 
+def movies_and_an_image(axes=None):
+    fields(_=lambda *field: movie(*field, axes))()
+    save("raw/an_overview.tif", scan("overview", FIELDS[3]))
+
+
+def masked_fields():
+    """Save pairs whose targets have an empty edge, as after an alignment, and whose inputs a dead pixel."""
+    fields(fast=fast, slow=slow)()
+    for file in Path("raw").rglob("*.tif"):
+        image = tifffile.imread(file).astype(np.float32)
+        image[np.s_[-8:] if "slow" in file.parts else np.s_[50, 60]] = np.nan
+        tifffile.imwrite(file, image)
+
+
+def every_second_frame():
+    for number, truth in enumerate(FIELDS[:2]):
+        for index, frame in enumerate(movie(str(number), truth)[0]):
+            save(f"raw/field_{number}/frame_{2 * index}.tif", frame)
+
+
 def two_days():
     for number, truth in enumerate(FIELDS):
         names = ("monday/low/100ns", "monday/high/30us") if number < 2 else ("friday/off", "friday/50x")
@@ -149,6 +169,17 @@ LAYOUTS = {
     "movies": Layout(fields(_=movie), (2, 2), "--frames", MOVIES),
     "movies with a time axis": Layout(fields(_=lambda *field: movie(*field, "TYX")), (2, 2), "", MOVIES),
     "a folder of frames for each field": Layout(folders_of_frames, (2, 2), "--frames", MOVIES),
+    "movies and an image": Layout(movies_and_an_image, (2, 2), "--frames", MOVIES),
+    "movies with a time axis, and an image": Layout(lambda: movies_and_an_image("TYX"), (2, 2), "", MOVIES),
+    "frames with a step": Layout(
+        every_second_frame, (2, 2), "--frames --step 2", repeated("even", "odd", frames=True, step=2)
+    ),
+    "missing pixels": Layout(
+        masked_fields,
+        (1, 400),
+        "--nan mask --missing-chunks fill",
+        ({"pairs": "raw", "nan": "mask", "missing_chunks": "fill"},),
+    ),
     "movies and slow scans": Layout(fields(frames=movie, slow=slow), (4, 400)),
     "movies and their averages": Layout(fields(noisy=movie, clean=average), (2, 2)),
     "two days": Layout(two_days, (1, 400), datasets=DAYS, count=4, paths="raw/friday raw/monday"),
@@ -213,7 +244,7 @@ def through_configuration(layout, monkeypatch):
 
 def noise_of(image):
     """Return an image without the tissue that it shows, and without its edges."""
-    return min((image - truth for truth in (*FIELDS, *SLICES)), key=np.var)[4:-4, 4:-4]
+    return min((image - truth[: len(image)] for truth in (*FIELDS, *SLICES)), key=np.var)[4:-4, 4:-4]
 
 
 @pytest.mark.slow
@@ -290,12 +321,36 @@ def test_scans_that_cannot_be_averaged_are_restored_alone():
 
 
 @pytest.mark.slow
-def test_volume_beside_its_projection_is_restored_and_not_taken_for_frames():
-    volume = scan("cell", DEEP)
-    save("raw/cell.tif", volume, **VOLUME)
+@pytest.mark.parametrize(
+    ("truth", "metadata"), [(DEEP, VOLUME), (DEEP[:2], VOLUME), (DEEP[:10:2], {}), (DEEP[:9:3], {})]
+)
+def test_volume_beside_its_projection_is_restored_and_not_taken_for_frames(truth, metadata):
+    volume = scan("cell", truth)
+    save("raw/cell.tif", volume, **metadata)
     save("raw/AVG_cell.tif", volume.mean(0))
-    config, _ = init("--raw", "raw")
+    config, _ = init("--raw", "raw", "--voxel-size", "20,10,10")
     assert not config.models and "raw/cell.tif" in [dataset.source for dataset in config.datasets.values()]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("paths", [["raw"], ["raw/an_overview.tif", "raw/field_0.tif", "raw/field_1.tif"]])
+def test_image_among_movies_is_restored_as_it_is(paths):
+    movies_and_an_image()
+    config, _ = init("--frames", "--raw", *paths)
+    assert [dataset.frames for dataset in config.datasets.values()] == [False, True, True]
+    run("enhance", *paths, "--frames", "--out", "clean")
+    assert [tifffile.imread(file).shape for file in Path("clean").glob("*.tif")] == 3 * [(SIDE, SIDE)]
+
+
+@pytest.mark.slow
+def test_subfolders_of_different_scales_train_a_model_each():
+    for number, truth in enumerate(FIELDS[:2]):
+        for folder, image in (("dwell", truth), ("zoom", truth.reshape(SIDE // 2, 2, -1, 2).mean((1, 3)))):
+            save(f"raw/{folder}/noisy/{number}.tif", scan(f"{folder}{number}", image))
+            save(f"raw/{folder}/clean/{number}.tif", truth)
+    config, _ = init("--raw", "raw")
+    trained = {model.task: model.datasets for model in config.models.values() if model.datasets}
+    assert trained == {"emdiffuse-n": ("dwell",), "emdiffuse-r": ("zoom",)}
 
 
 def test_images_that_a_project_writes_beside_its_movie_are_not_trained_on():

@@ -15,13 +15,12 @@ def raw_data(shape, corner=None, name="a", **fields):
     if corner:
         ranges = {axis: (start, start + n) for axis, start, n in zip("zyx", corner, shape, strict=True)}
         fields["opening"] = SourceOptions(reading=Reading(crop=Crop(**ranges)))
-    return RawData(f"{name}.tif", None, name, f"{name}.tif", "volume", shape, "uint8", **fields)
+    return RawData(f"{name}.tif", None, name, "volume", shape, "uint8", **fields)
 
 
 def box_in_file(data):
-    """Return the first voxel and the shape of what is read, which the configuration must state alike."""
+    """Return the first voxel and the shape of what is read."""
     crop = data.opening.reading.crop
-    assert Crop(**data.further_keys["crop"]) == crop
     ranges = [getattr(crop, axis) or (0, n) for axis, n in zip("zyx", data.shape, strict=True)]
     assert tuple(stop - start for start, stop in ranges) == data.shape
     return tuple(start for start, _ in ranges), data.shape
@@ -51,13 +50,12 @@ def split_images(data):
     ],
 )
 def test_both_parts_together_are_what_the_user_selected(split, shape, axis, held_out, corner):
-    (training,), (test,) = split(raw_data(shape, corner, further_keys={"repair": True}))
+    (training,), (test,) = split(raw_data(shape, corner))
     start, along = np.array(corner or (0, 0, 0)), np.eye(3, dtype=int)[axis]
     kept = shape[axis] - held_out
     assert box_in_file(training) == (tuple(start), tuple(shape - held_out * along))
     assert box_in_file(test) == (tuple(start + kept * along), tuple(shape - kept * along))
     assert (training.name, test.name) == ("a", "a_held_out")
-    assert training.further_keys["repair"] and test.further_keys["repair"]
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ def size_of(name, is_volume=True, **options):
 
 
 def described(**options):
-    return describe_dataset(InputDataset.from_source("a.tif"), Path(), SourceOptions(**options))[0]
+    return describe_dataset(InputDataset.from_source("a.tif"), SourceOptions(**options))[0]
 
 
 def test_factor_multiplies_the_shorter_side_of_a_pixel():
@@ -38,19 +38,17 @@ def test_factor_multiplies_the_shorter_side_of_a_pixel():
     with pytest.raises(DataError, match="does not state its pixel size"):
         size_of("a.tif", factor=Fraction(3))
     with pytest.raises(ConfigError, match="not both"):
-        size_of("a.tif", factor=Fraction(3), size=(4, 4, 4))
+        size_of("a.tif", factor=Fraction(3), voxel_size=(4, 4, 4))
 
 
 def test_spacing_follows_from_positions_unless_it_is_given():
     reading = Reading(positions=(0, 10, 30, 50, 80))
     assert size_of("a.tif", reading=reading) == (20, None, None)
-    assert size_of("a.tif", reading=reading, size=(7, 2, 2)) == (7, 2, 2)
+    assert size_of("a.tif", reading=reading, voxel_size=(7, 2, 2)) == (7, 2, 2)
 
 
 def test_options_become_the_keys_of_a_dataset():
-    opening = SourceOptions(
-        Reading(crop=Crop(y=(1, 5)), square_pixels=True), repair=True, tissue_mask="m.tif"
-    )
+    opening = SourceOptions(reading=Reading(crop=Crop(y=(1, 5))), repair=True, tissue_mask="m.tif")
     assert opening.dataset_keys(is_volume=False) == {"crop": {"y": [1, 5]}, "tissue_mask": "m.tif"}
     assert opening.dataset_keys(is_volume=True)["repair"] is True
     cleaning = SourceOptions(stripes=True, brightness=True)
@@ -60,8 +58,8 @@ def test_options_become_the_keys_of_a_dataset():
 
 def test_resliced_stack_is_read_with_its_gaps_along_z(caplog):
     caplog.set_level("INFO", "emdiffuse")
-    data = geometry.checked_volume(described(size=(10, 40, 10)), Path())
-    assert (data.shape, data.size, data.further_keys) == ((6, 5, 7), (40, 10, 10), {"axes": "yzx"})
+    data = geometry.checked_volume(described(voxel_size=(10, 40, 10)), Path())
+    assert (data.shape, data.size, data.opening.reading.axes) == ((6, 5, 7), (40, 10, 10), "yzx")
     assert data.open_source().shape == (6, 5, 7)
     assert caplog.messages == ["a.tif: it seems to be resliced, so it is read with `axes: yzx`"]
 
@@ -77,6 +75,6 @@ def test_resliced_stack_is_read_with_its_gaps_along_z(caplog):
     ],
 )
 def test_axes_stay_if_an_option_refers_to_them(options, caplog):
-    data = replace(described(size=(10, 40, 10)), opening=SourceOptions(**options))
+    data = replace(described(voxel_size=(10, 40, 10)), opening=SourceOptions(**options))
     assert geometry.checked_volume(data, Path()) is data
     assert "resliced" in caplog.text

@@ -8,11 +8,12 @@ import pytest
 import simulated
 from raw_data import data
 
+from emdiffuse.config.datasets import Pairs
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.project.creation import proposal
 from emdiffuse.project.creation.entries import restoration_entry
 from emdiffuse.project.creation.proposal import GivenModel, TrainingChoices, propose
-from emdiffuse.project.creation.survey import PairsKeys, RawData
+from emdiffuse.project.creation.survey import RawData
 from emdiffuse.runtime.errors import ConfigError
 
 GAP_MODEL = GivenModel("vemdiffuse", "vemdiffuse-i")
@@ -195,9 +196,9 @@ def test_specimen_that_trains_a_model_is_restored_whole():
 
 
 def test_given_model_is_scored_on_the_pairs_that_are_named_for_testing():
-    pairs = replace(PAIRS, reserved_for_testing=("test",), keys=PairsKeys(only=("all",)))
+    pairs = replace(PAIRS, reserved_for_testing=("test",), keys=Pairs(folder="", only=("all",)))
     proposed = proposal.with_given_model([pairs], DENOISER)
-    assert proposed.tests == (replace(PAIRS, keys=PairsKeys(only=("test",))),)
+    assert proposed.tests == (replace(PAIRS, keys=Pairs(folder="", only=("test",))),)
 
 
 @pytest.mark.parametrize(
@@ -218,7 +219,7 @@ def test_only_pairs_are_trained_on_whatever_their_name():
 
 
 def test_repeated_scans_train_a_model_of_their_own_that_is_not_scored():
-    scans = data("scans", "pairs", keys=PairsKeys(scans=("A", "B")), groups=(("a",), ("b",)))
+    scans = data("scans", "pairs", keys=Pairs(folder="", scans=("A", "B")), groups=(("a",), ("b",)))
     proposed = propose([PAIRS, scans, CUBES], TrainingChoices())
     second = proposed.parts[1]
     assert (second.model, second.test_scales) == (

@@ -16,7 +16,7 @@ START = GivenModel("../start", "emdiffuse-n", typed="emdiffuse-n")
 
 
 def data(shape=(9, 600, 600), kind="volume", name="a", spacing=40, **fields):
-    return RawData(name, None, name, name, kind, shape, "uint8", (spacing, 10, 10), **fields)
+    return RawData(name, None, name, kind, shape, "uint8", (spacing, 10, 10), **fields)
 
 
 def proposal(task, training, restored=(), **model):

@@ -8,11 +8,12 @@ import pytest
 import tifffile
 
 from emdiffuse.acquisition.discovery import InputDataset
-from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing
+from emdiffuse.acquisition.pairs.layouts import PairListing
+from emdiffuse.acquisition.pairs.names import PairFiles
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.project.creation import survey
 from emdiffuse.project.creation.opening import SourceOptions
-from emdiffuse.project.creation.survey import PairsKeys, RawData
+from emdiffuse.project.creation.survey import RawData
 
 
 @pytest.fixture(autouse=True)
@@ -21,7 +22,7 @@ def _unchecked_sides(monkeypatch):
 
 
 def data(kind="volume", size=(None, None, None), name="a", **fields):
-    return RawData(name, InputDataset.from_source(name), name, name, kind, (3, 5, 7), "uint8", size, **fields)
+    return RawData(name, InputDataset.from_source(name), name, kind, (3, 5, 7), "uint8", size, **fields)
 
 
 def pair(name, scale=1, specimen="", field=None):
@@ -36,7 +37,7 @@ def pair(name, scale=1, specimen="", field=None):
 
 def describe(*listings, **options):
     found = InputDataset("data", Path(), pairs=listings)
-    return survey.describe_dataset(found, Path("run"), SourceOptions(**options))
+    return survey.describe_dataset(found, SourceOptions(**options))
 
 
 def test_ratio_refers_to_the_shorter_side_and_tolerates_a_small_difference():
@@ -55,11 +56,9 @@ def test_stated_thickness_counts_before_that_of_the_instrument():
 )
 def test_several_slices_are_a_volume_unless_they_are_declared_images(depth, images, kind):
     tifffile.imwrite("a.ome.tif", np.ones((depth, 5, 7), np.uint16), metadata={"axes": "ZYX"})
-    Path("mask.tif").touch()
-    opening = SourceOptions(images=images, tissue_mask="mask.tif", size=(9, 4, 4))
-    (found,) = survey.describe_dataset(InputDataset.from_source("a.ome.tif"), Path("run"), opening)
+    opening = SourceOptions(images=images, voxel_size=(9, 4, 4))
+    (found,) = survey.describe_dataset(InputDataset.from_source("a.ome.tif"), opening)
     assert (found.name, found.kind, found.shape) == ("a", kind, (depth, 5, 7))
-    assert (found.source, found.further_keys) == ("../a.ome.tif", {"tissue_mask": "../mask.tif"})
 
 
 @pytest.mark.parametrize(("scale", "stated"), [(2, None), (3, 3)])
@@ -75,15 +74,6 @@ def test_pairs_are_held_out_by_specimen_or_else_by_field(specimens, groups):
     pairs = tuple(pair(name, 1, each, fields[name]) for name, each in zip(fields, specimens, strict=True))
     (found,) = describe(PairListing(pairs, ()))
     assert ["".join(group) for group in found.groups] == groups
-
-
-def test_subfolders_of_different_scales_become_datasets_of_their_own():
-    listing = PairListing((pair("zoom/a", 2), pair("dwell/a"), pair("fast/a")), ())
-    assert [(each.name, each.keys.only, each.shape[0]) for each in describe(listing)] == [
-        ("data_1x", ("dwell", "fast"), 2),
-        ("data_2x", ("zoom",), 1),
-    ]
-    assert len(describe(replace(listing, pairs=listing.pairs[1:]))) == 1
 
 
 def test_series_with_two_magnifications_states_both_scales():
@@ -103,7 +93,7 @@ def test_series_with_two_magnifications_states_both_scales():
 def test_names_reserve_pairs_for_testing(names, unpaired, reserved, keep_going, caplog):
     caplog.set_level("INFO", "emdiffuse")
     listing = PairListing(tuple(pair(name) for name in names), unpaired)
-    found = survey.describe_pairs(Path("data"), Path(), listing, PairsKeys(), SourceOptions())
+    found = survey.describe_pairs("data", listing, SourceOptions())
     assert (found.reserved_for_testing, found.keys.keep_going) == (reserved, keep_going)
     assert ("data: test will not be trained on" in caplog.text) == bool(reserved)
 

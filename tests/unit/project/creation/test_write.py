@@ -2,6 +2,7 @@
 
 import csv
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 import tifffile
@@ -13,9 +14,9 @@ from snakemake.resources import Resources
 
 from emdiffuse.config import read_config
 from emdiffuse.config.instruments import Instrument
+from emdiffuse.config.reading import Reading
 from emdiffuse.project.creation import write
 from emdiffuse.project.creation.cluster import ClusterSettings
-from emdiffuse.project.creation.entries import RestorationEntry
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain
@@ -28,12 +29,12 @@ GIVEN = GivenModel("emdiffuse-n", "emdiffuse-n")
 
 
 def data(name, kind="volume", **fields):
-    return RawData(name, None, name, f"{name}.tif", kind, (9, 64, 64), "uint8", (40, 10, 12.5), **fields)
+    return RawData(f"{name}.tif", None, name, kind, (9, 64, 64), "uint8", (40, 10, 12.5), **fields)
 
 
-def text_of(proposal, entries=(), denoiser=None, sheet=False, thorough=False):
+def text_of(proposal, denoiser=None, sheet=False, thorough=False):
     proposal = replace(proposal, reason="a\nreason")
-    return write.config_text(proposal, list(entries), denoiser, sheet, thorough)
+    return write.config_text(proposal, Path(), denoiser, sheet, thorough)
 
 
 def config(*arguments, **options):
@@ -43,17 +44,17 @@ def config(*arguments, **options):
 def test_configuration_lists_training_data_tests_and_the_shipped_model():
     pairs = data("pairs", "pairs", groups=(("1",), ("2",)))
     proposal = ModelProposal(DENOISE, (data("a"),), (pairs,))
-    written = config(proposal, [RestorationEntry("a", model="denoise")], GIVEN)
+    written = config(proposal, GIVEN)
     assert list(written["datasets"]) == ["a", "pairs", "pairs_test"]
     assert list(written["models"]) == ["denoise", "denoiser", "shipped"]
-    restorations = [(item["dataset"], item["model"]) for item in written["restorations"]]
-    assert restorations == [("a", "denoise"), ("pairs_test", "denoise"), ("pairs_test", "shipped")]
+    restorations = [(item["dataset"], item.get("model")) for item in written["restorations"]]
+    assert restorations == [("a", None), ("pairs_test", "denoise"), ("pairs_test", "shipped")]
 
 
 @pytest.mark.parametrize(("kind", "keys"), [("volume", ["datasets"]), ("images", ["datasets", "check"])])
 def test_plain_specimen_needs_no_entry_but_its_own(kind, keys):
     proposal = ModelProposal(replace(GIVEN, named=False), (data("a", kind),))
-    assert list(config(proposal, [RestorationEntry("a")])) == keys
+    assert list(config(proposal)) == keys
 
 
 def test_models_are_listed_only_if_the_user_named_one():
@@ -63,10 +64,9 @@ def test_models_are_listed_only_if_the_user_named_one():
     assert list(named["models"]) == ["restorer"] and "models" not in chosen
 
 
-@pytest.mark.parametrize(("model", "datasets"), [(None, ["*"]), ("restorer", ["a", "b"])])
-def test_one_entry_stands_for_a_sheet_whose_rows_are_restored_alike(model, datasets):
-    entries = [RestorationEntry("a"), RestorationEntry("b", model=model)]
-    written = config(ModelProposal(GIVEN, (data("a"), data("b"))), entries, sheet=True)
+@pytest.mark.parametrize(("kind", "datasets"), [("volume", ["*"]), ("images", ["a", "b"])])
+def test_one_entry_stands_for_a_sheet_whose_rows_are_restored_alike(kind, datasets):
+    written = config(ModelProposal(DENOISE, (data("a"), data("b", kind))), sheet=True)
     assert [item["dataset"] for item in written["restorations"]] == datasets and "datasets" not in written
 
 
@@ -82,7 +82,7 @@ def test_shipped_model_is_compared_only_on_test_data_that_it_can_restore():
 )
 def test_without_test_data_the_first_dataset_is_compared_on_request(model, thorough, compared):
     proposal = ModelProposal(model, (data("a"), data("b")))
-    written = config(proposal, [RestorationEntry("a")], thorough=thorough)
+    written = config(proposal, thorough=thorough)
     assert [item["dataset"] for item in written["restorations"] if item.get("model") == "shipped"] == compared
     assert ("shipped" in written["models"]) == bool(compared)
     assert "lpips" not in written, "its weights would be downloaded unasked"
@@ -98,20 +98,28 @@ def test_nothing_is_written_if_one_of_the_files_exists(tmp_path):
 def test_sheet_has_the_columns_that_some_row_uses():
     described = data(
         "#a",
-        has_rectangular_pixels=True,
         instrument=Instrument("sbf-sem"),
         thickness=0,
         alignment="if-needed",
-        opening=SourceOptions(override=True),
-        further_keys={"crop": {"y": [1, 5]}, "axes": "yzx"},
+        opening=SourceOptions(
+            override=True, reading=Reading(crop={"y": [1, 5]}, axes="yzx", square_pixels=True)
+        ),
     )
     plain = data("b", "images", has_voxel_size=False)
-    assert write.sheet_text((described, plain)).replace("\t", "|") == (
-        "name|source|z|y|x|override|images|square_pixels|instrument|slice_thickness|alignment|crop|axes\n"
-        "'#a|#a.tif|40|10|12.5|true||true|sbf-sem|0|if-needed|{y: [1, 5]}|yzx\n"
+    assert write.sheet_text((described, plain), Path()).replace("\t", "|") == (
+        "name|source|z|y|x|override|images|alignment|instrument|slice_thickness|axes|crop|square_pixels\n"
+        "'#a|#a.tif|40|10|12.5|true||if-needed|sbf-sem|0|yzx|{y: [1, 5]}|true\n"
         "b|b.tif|||||true||||||\n"
     )
-    assert write.sheet_text((plain,)) == "name\tsource\tz\ty\tx\timages\nb\tb.tif\t\t\t\ttrue\n"
+    assert write.sheet_text((plain,), Path()) == "name\tsource\tz\ty\tx\timages\nb\tb.tif\t\t\t\ttrue\n"
+
+
+def test_paths_of_a_source_and_its_mask_lead_there_from_the_project():
+    Path("a.tif").touch()
+    Path("mask.tif").touch()
+    sheet = write.sheet_text((data("a", opening=SourceOptions(tissue_mask="mask.tif")),), Path("run"))
+    (row,) = csv.DictReader(sheet.splitlines(), delimiter="\t")
+    assert (row["source"], row["tissue_mask"]) == ("../a.tif", "../mask.tif")
 
 
 def test_local_profile_divides_the_cores_among_the_gpus():
