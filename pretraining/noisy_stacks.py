@@ -228,7 +228,8 @@ class VariedSimulator(Simulator):
             row, column = self.random.uniform(0, len(image), 2)
             offsets = (y - row + 1j * (x - column)) * np.exp(2j * np.pi * self.random.random())
             length = self.between(2, 40) if self.chance(0.15) else 0
-            distance = np.hypot(np.maximum(np.abs(offsets.real) - length, 0), offsets.imag)
+            beyond_end = np.abs(offsets.real) - length
+            distance = np.hypot(np.maximum(beyond_end, 0), offsets.imag)
             radius = self.between(1, 3) if self.chance(0.7) else self.between(3, 12)
             contrast = level * self.between(1.5, 7) * (-1 if self.chance(0.65) else 1)
             image += contrast * np.clip((radius - distance) / self.between(0.5, 2) + 0.5, 0, 1)

@@ -40,7 +40,8 @@ def stained_block(tissue: NDArray[np.uint8], random: np.random.Generator) -> NDA
 def _enlarged(tissue: NDArray[np.uint8], shape: tuple[int, ...], random: np.random.Generator) -> Volume:
     """Return a part of a volume with smaller voxels; a volume that is too small is mirrored."""
     step = random.uniform(0.55, 1)
-    corner = random.uniform(0, np.maximum(np.subtract(tissue.shape, np.multiply(shape, step)), 1))
+    room = [max(side - n * step, 1) for side, n in zip(tissue.shape, shape, strict=True)]
+    corner = random.uniform(0, room)
     return np.asarray(ndimage.affine_transform(tissue, [step] * 3, corner, shape, np.float32, 2, "mirror"))
 
 
@@ -101,7 +102,9 @@ def _add_organelle(
     ends = zip(centre, density.shape, strict=True)
     box = tuple(slice(max(int(middle - reach), 0), min(int(middle + reach) + 1, n)) for middle, n in ends)
     axes = Rotation.random(rng=random).as_matrix() / radii[:, None]
-    scaled = np.tensordot(axes, np.mgrid[box] - centre[:, None, None, None], 1)
+    middle = centre.reshape(3, 1, 1, 1)
+    offsets = np.mgrid[box] - middle
+    scaled = np.tensordot(axes, offsets, 1)
     level = np.linalg.norm(scaled, axis=0)
     is_inside = level < 1
     if (~is_free[box][is_inside]).sum() > 0.05 * is_inside.sum():
@@ -111,5 +114,6 @@ def _add_organelle(
     distance = (level - 1) * level / np.linalg.norm(scaled / radii[:, None, None, None], axis=0)
     shell = _membrane(distance, wall)
     shell += filling * (1 - shell) * is_inside
-    density[box] = np.maximum(density[box], random.uniform(0.7, 1.1) * shell)
+    stain = random.uniform(0.7, 1.1) * shell
+    density[box] = np.maximum(density[box], stain)
     is_free[box] &= distance > CLEARANCE

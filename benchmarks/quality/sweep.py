@@ -87,7 +87,8 @@ def score(parts: Sequence[Image], truths: Sequence[Image], draw: Draw) -> Score:
     for part, truth in zip(parts, truths, strict=True):
         part, truth = (np.ascontiguousarray(each[inner]) for each in (part, truth))
         at_slices = slice(draw.thickness // 2, None, draw.factor)
-        motions = np.array(list(map(motion_of, part[at_slices], truth[at_slices], strict=True)))
+        of_slices = list(map(motion_of, part[at_slices], truth[at_slices], strict=True))
+        motions = np.array(of_slices)
         motions = motions[np.isfinite(motions).all((1, 2))]
         side = part.shape[1]
         points = np.array([[1, 1, 3, 3], [1, 3, 1, 3], [4 / side] * 4]) * side / 4

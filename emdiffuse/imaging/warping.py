@@ -55,7 +55,8 @@ def apply_homography(matrix: Matrix, positions: PositionMap) -> PositionMap:
 
 def translation(shift: NDArray[np.floating]) -> Matrix:
     """Return the homography of a shift (y, x)."""
-    return np.array([[1, 0, shift[1]], [0, 1, shift[0]], [0, 0, 1]], np.float64)
+    y, x = shift
+    return np.array([[1, 0, x], [0, 1, y], [0, 0, 1]], np.float64)
 
 
 def homography_about_centre(size: Sequence[int], linear: Matrix, shift: ArrayLike = 0.0) -> Matrix:

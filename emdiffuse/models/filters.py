@@ -103,7 +103,8 @@ def upsample_cells(cells: NDArray[Any], size: int, sides: tuple[slice, ...], dev
     columns, crop_x = _enclosing_cells(cells.shape[1], size, region_x.start, region_x.stop)
 
     # Interpolate along x on the CPU: `size` pixels lie between the centres of two adjacent cells.
-    centres = np.ascontiguousarray(cells.T[columns][:, None, rows], np.float32)  # (columns, 1, rows)
+    enclosing = cells.T[columns][:, None, rows]  # (columns, 1, rows)
+    centres = np.ascontiguousarray(enclosing, np.float32)
     left = centres[:-1]
     right = centres[1:]
     lines = (right - left) * _fractions(size) + left  # (columns - 1, size, rows)
@@ -111,7 +112,9 @@ def upsample_cells(cells: NDArray[Any], size: int, sides: tuple[slice, ...], dev
     lines = np.ascontiguousarray(lines.T)[:, None]  # (rows, 1, x)
 
     # Interpolate between these lines along y, on the device.
-    upper, differences = upload(np.stack([lines[:-1], lines[1:] - lines[:-1]]), device)
+    steps = np.diff(lines, axis=0)
+    both = np.stack([lines[:-1], steps])
+    upper, differences = upload(both, device)
     pixels = (differences * _fractions_on_device(size, device)).add_(upper)  # (rows - 1, size, x)
     return pixels.flatten(0, 1)[crop_y]
 

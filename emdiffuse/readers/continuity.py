@@ -59,7 +59,8 @@ def similarity(first: NDArray[Any], second: NDArray[Any]) -> float:
     phases, wide_phases = (_phase_differences(first, second, taper) for taper in (narrow, np.sqrt(narrow)))
 
     def peak(phases: NDArray[Any], limit: float) -> float:
-        return _peak_height(np.fft.irfft2(phases * (frequency < limit), first.shape))
+        within_limit = phases * (frequency < limit)
+        return _peak_height(np.fft.irfft2(within_limit, first.shape))
 
     # At low frequencies, two similar organelles in the centre can match, and so can the rim of an aperture.
     # So the match must show through both tapers.

@@ -163,9 +163,8 @@ def _tissue_continues(stack: JoinedParts) -> bool | None:
     verdicts = []
     for start, stop in list(pairwise(stack.starts[:-1]))[:COMPARED_PAIRS]:
         # The first, second-to-last and last slice of this part, and the first slice of the next part.
-        first, previous, last, following = (
-            np.nan_to_num(stack._read(z, z + 1, *box)[0]) for z in (start, stop - 2, stop - 1, stop)
-        )
+        images = [stack._read(z, z + 1, *box)[0] for z in (start, stop - 2, stop - 1, stop)]
+        first, previous, last, following = (np.nan_to_num(image) for image in images)
         # Judge only if neighbouring slices within the part resemble each other, and are not blank (infinite).
         if min(last.shape) >= MIN_COMPARABLE_SIDE and MIN_SIMILARITY <= similarity(previous, last) < np.inf:
             # The next part must resemble the end of this one more than its beginning. Otherwise it may be

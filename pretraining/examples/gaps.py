@@ -88,7 +88,8 @@ def _upright_block(volume: Block, shape: tuple[int, int, int], random: np.random
     axis_order = random.permutation(3).tolist()
     flipped_axes = tuple(np.flatnonzero(random.random(3) < 0.5).tolist())
     volume = np.flip(volume.transpose(axis_order), flipped_axes)
-    last_corner = np.maximum(np.subtract(volume.shape, shape), 0)
+    room = np.subtract(volume.shape, shape)
+    last_corner = np.maximum(room, 0)
     corner = random.integers(last_corner + 1)
     block = volume[tuple(slice(start, start + n) for start, n in zip(corner, shape, strict=True))]
     return np.pad(block, [(0, n - length) for n, length in zip(shape, block.shape, strict=True)], "reflect")

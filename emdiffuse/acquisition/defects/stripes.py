@@ -244,7 +244,8 @@ def destripe(image: NDArray[Any], detected: Sequence[Artefact]) -> NDArray[Any]:
         return image
     low, high = _range_without_spikes(image[~kept])
     kept |= (image < low) | (image > high)
-    values = np.where(np.isfinite(image), image, np.median(image[~kept])).astype(np.float64)
+    median = np.median(image[~kept])
+    values = np.where(np.isfinite(image), image, median).astype(np.float64)
     values = np.clip(values, low, high)
     if "vertical stripes" in kinds:
         values = _remove_vertical_stripes(values)

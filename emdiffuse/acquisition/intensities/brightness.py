@@ -165,9 +165,9 @@ def slice_adjustments(measured: Levels) -> list[BrightnessAdjustment]:
         # Only the shading that nearby slices do not have is removed. `firm_threshold` sets a small excess to
         # 0.
         windows = [slice(max(z - NEIGHBOUR_SLICES, 0), z + NEIGHBOUR_SLICES + 1) for z in range(len(shading))]
-        excess = firm_threshold(
-            shading - np.stack([np.nanmedian(shading[window], 0) for window in windows]), TISSUE_VARIATION
-        )
+        medians = [np.nanmedian(shading[window], 0) for window in windows]
+        own_shading = shading - np.stack(medians)
+        excess = firm_threshold(own_shading, TISSUE_VARIATION)
 
         # Bring each slice to the typical levels, and fill empty cells with the median of their slice.
         gain = typical_contrast / slice_contrast * np.exp(-excess[:, 1])

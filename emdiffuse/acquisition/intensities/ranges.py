@@ -167,7 +167,9 @@ def image_ranges(images: Sequence[SliceStatistics]) -> NDArray[np.float64]:
     raw = raw_ranges(images, images=True)
     extremes = np.array([(image.lowest, image.highest) for image in images]).T
     # A uniform image has no range, so it gets one around its value that is wide enough to survive rounding.
-    padding = np.where(extremes[0] == extremes[1], np.maximum(0.5, 1e-6 * np.abs(extremes[0])), 0.0)
+    lowest, highest = extremes
+    rounding = 1e-6 * np.abs(lowest)
+    padding = np.where(lowest == highest, np.maximum(0.5, rounding), 0.0)
     return round_ranges(np.where(np.isnan(raw), extremes + padding * [[-1], [1]], raw))
 
 

@@ -153,7 +153,8 @@ def _estimate_flicker(differences: Values, errors: Values) -> Values:
     # tolerance to zero, and keeps those beyond twice the tolerance.
     # Errors are added in full, since a growing structure biases consecutive steps in the same way.
     cumulative_errors = np.cumsum(neighbour_values(errors, FLICKER_RADIUS), 0)
-    tolerance = MIN_SIGNIFICANCE * np.maximum(np.abs(cumulative_errors - cumulative_errors[centre]), errors)
+    from_centre = np.abs(cumulative_errors - cumulative_errors[centre])
+    tolerance = MIN_SIGNIFICANCE * np.maximum(from_centre, errors)
     isolated = np.median(firm_threshold(differences, tolerance)[nearest], 0)
 
     # Estimate it as if all slices flickered.

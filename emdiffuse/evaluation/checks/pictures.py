@@ -112,7 +112,7 @@ def _difference_panel(title: str, removed: NDArray[Any]) -> Panel:
 
 def mark_block(row: Sequence[Panel], centre: tuple[int, int]) -> list[Panel]:
     """Return panels in which the block around a pixel (y, x) is marked."""
-    last_corner = np.maximum(np.subtract(row[0].image.shape, ERROR_BLOCK_SIDE), 0)
+    last_corner = [max(side - ERROR_BLOCK_SIDE, 0) for side in row[0].image.shape]
     y, x = np.clip(np.subtract(centre, ERROR_BLOCK_SIDE // 2), 0, last_corner).tolist()
     return [panel._replace(marks=[(y, x)]) for panel in row]
 

@@ -71,7 +71,9 @@ class FrequencyBands:
         along_x = torch.cat([sum_weights @ group.to(exact) for group in products]).to(wide)
         grids = F.linear(along_x, self._y.sum_weights.to(wide)).mT  # (n, y band, x band)
         sums = grids.flatten(1).cpu().numpy()  # (n, band)
-        return np.asarray(sums.T / self.sizes[:, None])
+        sizes = self.sizes[:, None]
+        means = sums.T / sizes
+        return np.asarray(means)
 
     def mix(self, spectra: Tensor, weights: FloatArray) -> Tensor:
         """Return m images (m, y, x), each the sum of n spectra with its weights (m, band, n)."""

@@ -170,7 +170,10 @@ def _regularised_inverse(covariance: FloatArray, samples: FloatArray) -> FloatAr
     """
     values, vectors = np.linalg.eigh(_correlation(covariance))
     # Average the eigenvalues with Gaussian weights on their log ratios.
-    distances = np.log(values[:, :, None] / values[:, None])
+    rows = values[:, :, None]
+    columns = values[:, None]
+    ratios = rows / columns
+    distances = np.log(ratios)
     weights = np.exp(-0.5 * distances**2 * samples[:, None, None] / values.shape[1])
     smoothed = np.einsum("bnm,bm->bn", weights, values) / weights.sum(2)
     # Divide by the standard deviations, to get the inverse of the covariance and not of the correlation.
@@ -189,7 +192,9 @@ def _drop_interpolated(covariance: FloatArray) -> list[int]:
     kept = list(range(covariance.shape[1]))
     while True:
         # Find the slice that the others predict best, in any band. `unpredictable` is (band, slice).
-        unpredictable = 1 / np.einsum("bnn->bn", np.linalg.inv(correlation[:, kept][:, :, kept]))
+        of_kept = correlation[:, kept][:, :, kept]
+        inverse = np.linalg.inv(of_kept)
+        unpredictable = 1 / np.einsum("bnn->bn", inverse)
         band, worst = divmod(int(unpredictable.argmin()), len(kept))
         finest = unpredictable[-1]
         if unpredictable.min() < MIN_UNPREDICTABLE_FRACTION and worst == 0:

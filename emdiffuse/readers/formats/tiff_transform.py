@@ -116,7 +116,8 @@ def _grey_palette(file: Path, page: Any) -> NDArray[Any]:
         indices = page.asarray()
         drawn = indices[coloured[indices]]
         require_annotations(colours.T[drawn], indices.size)
-        values[coloured] = np.round(np.array(LUMINANCE_WEIGHTS) @ colours[:, coloured]).astype(np.uint32)
+        luminance = np.array(LUMINANCE_WEIGHTS) @ colours[:, coloured]
+        values[coloured] = np.round(luminance).astype(np.uint32)
         if drawn.size:
             percent = 100 * drawn.size / indices.size
             warn_once("%s: coloured annotations are drawn over %.2g %% of its pixels", file, percent)

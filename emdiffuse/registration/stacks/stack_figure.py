@@ -83,7 +83,9 @@ def _plot_transforms(figure: Any, transforms: SliceTransforms, worst: list[int])
     shifts = np.stack([transforms.displacement(z, 3).mean((1, 2)) for z in range(depth)])
     linear = transforms.matrices[:, :2, :2]
     mirror_signs = np.sign(np.linalg.det(linear))
-    angles = np.degrees(np.arctan2(linear[:, 1, 0], mirror_signs * linear[:, 0, 0]))
+    cosines = mirror_signs * linear[:, 0, 0]
+    radians = np.arctan2(linear[:, 1, 0], cosines)
+    angles = np.degrees(radians)
     # The singular values are the scale factors along the principal axes.
     stretched = np.abs(np.linalg.svd(linear, compute_uv=False) - 1).max(1) * half_side
     bends = [np.sqrt((bend**2).sum(0).mean()) for bend in transforms.bends]

@@ -206,7 +206,9 @@ class LinkChain:
         if "jump" not in motions:
             return {}
         sizes = np.linalg.norm(self.steps_of(motions["jump"]), axis=1)
-        return dict(zip(self.ranks[self.later[sizes > 0]], sizes[sizes > 0], strict=True))
+        is_jump = sizes > 0
+        ranks = self.ranks[self.later[is_jump]]
+        return dict(zip(ranks, sizes[is_jump], strict=True))
 
     def settling(self, jumps: dict[int, float], penalty: float) -> MotionComponent:
         """Return the component of the creep after jumps, given each jump's size by the rank of its slice."""

@@ -100,7 +100,9 @@ def find_particles(image: Values, device: torch.device, scale: int = 1) -> Parti
 
     # Deep within a wide object, the ground is that object. Clipping then only moves its edge inwards.
     limits = levels + SHOWN_CONTRAST * spread
-    clipped = np.where(is_near, extremes.clip(-limits[::-1], limits), extremes)
+    lower_limits = -limits[::-1]
+    within_limits = extremes.clip(lower_limits, limits)
+    clipped = np.where(is_near, within_limits, extremes)
     is_clear = _contrast_within_reach(clipped, levels) <= np.maximum(MIN_CONTRAST * spread, contrast / 2)
     return Particles(*upload(np.stack([-limits[1], limits[0], is_near, is_clear]), device))
 
