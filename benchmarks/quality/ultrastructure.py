@@ -173,7 +173,8 @@ def aligned(data: Path, field: Field) -> Images:
         tifffile.imwrite(folder / "raw.tif", raw, photometric="minisblack")
         options = StackOptions(voxel_size=(10 * field.factor, 10, 10))
         align_stack(str(folder / "raw.tif"), folder / "aligned.tif", options)
-        return np.asarray(tifffile.imread(folder / "aligned.tif")[:, EDGE:-EDGE, EDGE:-EDGE], np.float32)
+        inner = tifffile.imread(folder / "aligned.tif")[:, EDGE:-EDGE, EDGE:-EDGE]
+        return np.asarray(inner, np.float32)
 
 
 def restorations(

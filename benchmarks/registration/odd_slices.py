@@ -63,7 +63,9 @@ def damage(stack: NDArray[Any], defect: str, noise: float, rng: np.random.Genera
 def trial(volume: NDArray[Any], defect: str, side: int, noise: float, rng: np.random.Generator) -> str:
     """Return the outcome for one random field."""
     side = min(side, *volume.shape[1:])
-    z, y, x = rng.integers(np.maximum(np.subtract(volume.shape, (12, side, side)), 0) + 1)
+    room = np.subtract(volume.shape, (12, side, side))
+    last_corner = np.maximum(room, 0)
+    z, y, x = rng.integers(last_corner + 1)
     stack = volume[z : z + 12, y : y + side, x : x + side].astype(np.float32)
     affected = damage(stack, defect, noise, rng)
     odd, _ = classify_slices(ArraySource(stack))

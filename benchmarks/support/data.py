@@ -60,7 +60,8 @@ def to_uint8(values: Images) -> NDArray[np.uint8]:
 
 def central_box(shape: Sequence[int], largest: Sequence[int]) -> tuple[slice, ...]:
     """Return the box in the centre of a shape whose sides are at most the `largest` ones."""
-    starts = np.maximum(np.subtract(shape, largest), 0) // 2
+    excess = np.subtract(shape, largest)
+    starts = np.maximum(excess, 0) // 2
     return tuple(slice(start, start + side) for start, side in zip(starts.tolist(), largest, strict=True))
 
 

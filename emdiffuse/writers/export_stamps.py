@@ -64,6 +64,7 @@ def existing_exports(results: Path, dataset: str) -> dict[Path, Path]:
     folders = [layout.delivery_folder(Path(), group) for group in ("", "*")]
     folders.append(layout.export_folder(Path(), escape(dataset), "*"))
     names = [f"{prefix}{escape(dataset)}*" for prefix in ("", layout.RESTORED_PREFIX)]
-    files = [file for folder in folders for name in names for file in results.glob(folder / name)]
+    patterns = [(folder / name).as_posix() for folder in folders for name in names]
+    files = [file for pattern in patterns for file in results.glob(pattern)]
     stores = {file: exported_result(results, file) for file in files if "-earlier-" not in file.name}
     return {file: store for file, store in stores.items() if store and store.parents[1].name == dataset}

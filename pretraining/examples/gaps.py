@@ -134,7 +134,8 @@ def _grain(shape: tuple[int, int, int], random: np.random.Generator) -> Block:
     neighbour_weight = np.float32(random.random())
     # Blur along the first axis and move it to the end, three times, so that each axis is blurred once.
     for _ in range(3):
-        grain = np.moveaxis(grain[1:] + neighbour_weight * grain[:-1], 0, -1)
+        blurred = grain[1:] + neighbour_weight * grain[:-1]
+        grain = np.moveaxis(blurred, 0, -1)
     return grain / grain.std()
 
 

@@ -59,7 +59,8 @@ def noise_bound(powers: Tensor) -> NoiseBound | None:
 
     # Take a low quantile of each band as its noise.
     cells = pool_powers(powers).numpy()[:, usable]  # (band, cell); the last band is the level
-    colour = np.quantile(cells[:-1] / cells[-1], NOISE_ONLY_QUANTILE, axis=1)
+    ratios = cells[:-1] / cells[-1]
+    colour = np.quantile(ratios, NOISE_ONLY_QUANTILE, axis=1)
     least = np.quantile(cells[:-1], NOISE_ONLY_QUANTILE, axis=1)
     fraction = _noise_fraction(colour)
     return NoiseBound((fraction * colour).astype(np.float32), (fraction * least).astype(np.float32))

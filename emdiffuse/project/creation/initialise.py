@@ -351,7 +351,8 @@ def _survey_all(options: InitOptions, options_are_shared: bool) -> list[RawData]
     # One voxel size among several datasets is meant for the volumes that lack theirs, if there are any.
     is_shared = len(options.sizes) == 1 and len(found) > 1 and not options.opening.override
     needs_size = [is_shared and _lacks_size(dataset_input, opening) for dataset_input, opening, _ in found]
-    datasets, averages = [], []
+    datasets = []
+    averages: list[RawData] = []
     for (dataset_input, opening, thickness), is_needed in zip(found, needs_size, strict=True):
         size = opening.voxel_size if is_needed or not any(needs_size) else None
         with_slices = partial(replace, instrument=opening.instrument, thickness=thickness)

@@ -296,7 +296,7 @@ class _Assembly:
         # Where a slice is not trusted, only some of its fine detail is returned.
         if distrusted and self.plan.returned_detail:
             stacks = map(torch.stack, zip(*distrusted.values(), strict=True))
-            details = []
+            details: list[Tensor] = []
             for residual, average, trust in _in_batches(*stacks):
                 details += measured_detail(residual, average, self.plan.returned_detail).mul_(1 - trust)
             for z, detail in zip(distrusted, details, strict=True):

@@ -95,7 +95,7 @@ class RemovalProbes:
 
     def _blocks(self, side: slice, length: int) -> Iterator[tuple[slice, NDArray[np.float32]]]:
         """Yield the blocks along an axis that reach a range of pixels, with their weights in its cells."""
-        centres = np.arange(side.start, side.stop, self.cell, np.float32) + self.cell / 2
+        centres = np.arange(side.start, side.stop, self.cell, dtype=np.float32) + self.cell / 2
         count = 1 if self.is_one_tile else round(length / self.cell / BLOCK_CELLS)
         for block in self._divide(slice(0, length), count):
             depth = np.minimum(centres - block.start, block.stop - centres) / self.cell
