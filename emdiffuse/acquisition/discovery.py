@@ -361,7 +361,8 @@ def _group_files(
     source = typed_path or pattern_for(input_files)
     is_named_as_volume = typed_path and options.explicit
     is_declared_volume = options.kind == "volume" and (series or is_named_as_volume)
-    may_be_volume = is_declared_volume or (series and options.is_cubic and not options.kind)
+    is_implied_volume = series and options.is_cubic and not options.kind
+    may_be_volume = is_declared_volume or is_implied_volume
     if options.results == "each" and not may_be_volume:
         _suggest_stack(input_files, series, options)
     elif source is None:

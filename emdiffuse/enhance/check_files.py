@@ -132,7 +132,9 @@ def _check_outputs(
         picture = _output_path(data.source, _default_folder(data.source), ".png", has_several)
     else:
         picture = _output_path(data.source, out, ".png", has_several, subfolders)
-    return picture, figures and _output_path(data.source, figures, ".json", has_several, subfolders)
+    if figures is None:
+        return picture, None
+    return picture, _output_path(data.source, figures, ".json", has_several, subfolders)
 
 
 def _require_free(outputs: Mapping[str, _CheckOutputs], inputs: Sequence[str]) -> None:

@@ -262,9 +262,7 @@ class _Stages:
 
     def _register(self, name: str) -> Path:
         store, quality, figure = (self._path(name, f"registered.{kind}") for kind in ("zarr", "json", "png"))
-        instrument = self.project.datasets[name].instrument
-        alignment = self.project.alignment(name)
-        register(
-            self.acquired(name), alignment, store, quality, figure, instrument and Instrument(instrument)
-        )
+        stated = self.project.datasets[name].instrument
+        instrument = Instrument(stated) if stated else None
+        register(self.acquired(name), self.project.alignment(name), store, quality, figure, instrument)
         return store

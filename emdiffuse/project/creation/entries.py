@@ -74,7 +74,7 @@ def with_suitable_denoiser(proposal: ModelProposal) -> ModelProposal:
     pairs = [data for data in proposal.training if data.kind == "pairs"]
     averages = [data for data in proposal.restored if data.opening.scans or data.opening.reading.frames]
     others = [data for data in proposal.restored if not (model.noisy and data in averages)]
-    if model.task != "emdiffuse-n" or model.is_published or not (pairs and others):
+    if model.task != "emdiffuse-n" or model.is_published or not pairs or not others:
         return proposal
     samples = (
         with_mean_for_nan(PairImages.read(pair, data.opening.pair_reading).moving)

@@ -112,7 +112,8 @@ class InitOptions:
     @property
     def may_train_denoiser(self) -> bool:
         """Whether the user asks for training, and names no other task."""
-        return self.trains and (self.task or (self.model and self.model.task)) in (None, "emdiffuse-n")
+        task_of_model = self.model.task if self.model else None
+        return self.trains and (self.task or task_of_model) in (None, "emdiffuse-n")
 
     @property
     def training_factor(self) -> float | None:
@@ -419,7 +420,8 @@ def _complete_metadata(data: RawData, options: InitOptions, ask: AskFunction | N
         return replace(data.with_cubic_voxels(), instrument=None, thickness=None, has_voxel_size=has_size)
     # A model, or the average of repeated scans, can be made without a voxel size unless gaps are filled.
     needs_size = options.opening.for_project and not data.opening.scans
-    if ask is None and not (needs_size or options.fills_gaps or data.instrument or data.size[0]):
+    may_have_gaps = options.fills_gaps or data.instrument or data.size[0]
+    if ask is None and not needs_size and not may_have_gaps:
         data = data.with_cubic_voxels()
     while None in data.size:
         if ask is None:

@@ -116,7 +116,7 @@ def _dataset_keys(data: RawData, folder: Path) -> dict[str, Any]:
     keys = {
         "source": source,
         "images": data.kind == "images" or None,
-        "instrument": data.instrument and data.instrument.value,
+        "instrument": data.instrument.value if data.instrument else None,
         "slice_thickness": data.thickness,
         **data.opening.dataset_keys(data.kind == "volume"),
     }
