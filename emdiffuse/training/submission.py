@@ -232,12 +232,15 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
             # srun inherits neither the cores nor the log mode from sbatch
             srun_args=[
                 *([f"--cpus-per-task={cpus}"] if cpus else []),
-                *(["--gpu-bind=none"] if "--gpus-per-task" in resources.extra else []),  # all see all cards
                 "--open-mode=append",
                 "--export=ALL",
                 "--kill-on-bad-exit=1",
             ],
-            setup=[f"export OMP_NUM_THREADS={cpus or 1} OMP_WAIT_POLICY=PASSIVE"],
+            setup=[
+                f"export OMP_NUM_THREADS={cpus or 1} OMP_WAIT_POLICY=PASSIVE",
+                # Each task must see the cards of its job; --gpu-bind=none would also show those of others.
+                "unset SLURM_GPUS_PER_TASK SLURM_TRES_PER_TASK SLURM_TRES_BIND",
+            ],
         )
         try:
             return str(executor.submit(work).job_id)

@@ -4,6 +4,7 @@ import subprocess
 import time
 from pathlib import Path
 
+TYPED_GPUS = "/tmp/emdiffuse-slurm/typed/slurm.conf"
 FINISHED = {"COMPLETED", "FAILED", "CANCELLED", "TIMEOUT", "NODE_FAIL", "OUT_OF_MEMORY"}
 
 

@@ -8,9 +8,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 from helpers import write_volume
-from jobs import run, state, submit, wait_until
+from jobs import TYPED_GPUS, run, state, submit, wait_until
 
 from emdiffuse.config import Model
 from emdiffuse.patches.cut import cut_patches
@@ -161,6 +162,17 @@ def tasks(launcher: Launcher) -> list[int]:
         ):
             pids.append(int(proc.name))
     return sorted(pids)
+
+
+def test_processes_that_request_one_gpu_each_see_exactly_those_of_their_job(store, tmp_path, monkeypatch):
+    """Each takes the card with the number of its rank."""
+    monkeypatch.setenv("SLURM_CONF", TYPED_GPUS)
+    launcher = Launcher(store, tmp_path, {}, gpus=2, extra="--gpus-per-task=1")
+    wait_until(lambda: len(tasks(launcher)) == 2, 180, "both processes start")
+    cards = [psutil.Process(pid).environ().get("CUDA_VISIBLE_DEVICES") for pid in tasks(launcher)]
+    launcher.process.send_signal(signal.SIGINT)
+    launcher.ended()
+    assert cards == ["0,1", "0,1"]
 
 
 def test_two_node_training_equals_one_process(store, tmp_path):

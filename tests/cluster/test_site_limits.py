@@ -12,14 +12,13 @@ import pytest
 import tifffile
 import yaml
 from helpers import ROOT
-from jobs import finished, run, submit, wait_until
+from jobs import TYPED_GPUS, finished, run, submit, wait_until
 
 from emdiffuse.runtime.slurm.choice import Chooser
 from emdiffuse.runtime.slurm.requests import JobRequest
 from emdiffuse.runtime.slurm.site import query_site
 
 WITHOUT_ACCOUNTING = "/tmp/emdiffuse-slurm/plain/slurm.conf"
-TYPED_GPUS = "/tmp/emdiffuse-slurm/typed/slurm.conf"
 ALONE = ("--resources", "group_minutes=0")
 
 
