@@ -52,7 +52,7 @@ def with_tissue_mask(volume: Volume, mask: Any) -> Volume:
         return volume
     opened = open_tissue_mask(mask)
     require_recorded_in_store(opened, volume)
-    return replace(volume, tissue_mask=_read_opened_mask(opened, volume.placement))
+    return replace(volume, tissue_mask=read_tissue_mask(opened, volume.placement))
 
 
 def open_tissue_mask(path_or_array: Any) -> Source:
@@ -91,12 +91,8 @@ def _needs_placement(mapping: CoordinateMap) -> bool:
     return len(mapping.moves) > resizing_moves
 
 
-def read_tissue_mask(path_or_array: Any, volume: Placement) -> TissueMask:
-    """Read a mask, given as a path, a URL or an array, onto the cells of a volume."""
-    return _read_opened_mask(open_tissue_mask(path_or_array), volume)
-
-
-def _read_opened_mask(mask: Source, volume: Placement) -> TissueMask:
+def read_tissue_mask(mask: Source, volume: Placement) -> TissueMask:
+    """Read an opened mask onto the cells of a volume."""
     mapping = locate_tissue(mask, volume)
     cell_shape = _cell_shape(volume.shape, MIN_CELL_SIDE)
     pool_shape = _cell_shape(mask.shape, side=1)

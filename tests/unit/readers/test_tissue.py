@@ -13,8 +13,12 @@ from emdiffuse.stores.transforms import SliceTransforms
 from emdiffuse.stores.volume import open_volume
 
 
+def read_onto(drawn, volume):
+    return tissue.read_tissue_mask(tissue.open_tissue_mask(drawn), volume)
+
+
 def read_tissue_mask(drawn, shape):
-    return tissue.read_tissue_mask(drawn, Placement(raw=VoxelGrid(shape=shape)))
+    return read_onto(drawn, Placement(raw=VoxelGrid(shape=shape)))
 
 
 @pytest.mark.parametrize("sides", [(5, 9, 14), (31, 50, 80), (6, 25, 40)], ids=["coarser", "finer", "equal"])
@@ -51,7 +55,7 @@ def test_mask_that_covers_only_a_part_of_the_volume_gets_a_warning(tmp_path, cap
     size = {"resolution": (1 / 5, 1 / 5), "metadata": {"unit": "nm"}}
     tifffile.imwrite(tmp_path / "a.tif", np.ones((16, 8), np.uint8), imagej=True, **size)
     volume = Placement(raw=VoxelGrid(shape=(1, 16, 32), voxel_size=(None, 5, 5)))
-    assert tissue.read_tissue_mask(tmp_path / "a.tif", volume).cells.mean() == 0.25
+    assert read_onto(tmp_path / "a.tif", volume).cells.mean() == 0.25
     assert len(caplog.messages) == 1 and "25 %" in caplog.text
 
 
@@ -68,11 +72,11 @@ def test_mask_without_a_voxel_size_is_refused_if_it_could_cover_the_file_or_its_
         raw=VoxelGrid(shape=(2, 64, 64)), steps=[GridStep(shape=(2, 32, 32), start=(0, 32, 32))]
     )
     with pytest.raises(DataError, match=r"tissue mask: .*crop"):
-        tissue.read_tissue_mask(np.eye(16), cropped)
+        read_onto(np.eye(16), cropped)
     for side, corner in ((64, 32), (32, 0)):
         drawn = np.zeros((side, side))
         drawn[corner + 5, corner + 9] = 1
-        assert np.argwhere(tissue.read_tissue_mask(drawn, cropped).cells[1]).tolist() == [[1, 2]]
+        assert np.argwhere(read_onto(drawn, cropped).cells[1]).tolist() == [[1, 2]]
 
 
 def test_mask_of_classes_is_said_to_exclude_nothing(caplog, tmp_path):
@@ -104,7 +108,7 @@ def test_placement_is_part_of_the_provenance_only_if_the_regions_differ():
     provenances = tissue_provenances(drawn)
     assert provenances[0] not in (provenances[1], tissue_provenances(drawn[::-1])[0])
     for volume, needed in ((whole, False), (finer, False), (cropped, True)):
-        assert tissue.read_tissue_mask(drawn, volume).made == provenances[needed]
+        assert read_onto(drawn, volume).made == provenances[needed]
 
 
 def test_tissue_outside_the_crop_is_refused_and_a_fine_mask_gets_no_warning(caplog):
@@ -113,7 +117,7 @@ def test_tissue_outside_the_crop_is_refused_and_a_fine_mask_gets_no_warning(capl
     assert read_tissue_mask(drawn, (1, 16, 16)).cells.all() and not caplog.messages
     cropped = Placement(raw=VoxelGrid(shape=(1, 16, 16)), steps=[GridStep(shape=(1, 8, 8), start=(0, 1, 1))])
     with pytest.raises(DataError, match="the tissue that it marks lies outside"):
-        tissue.read_tissue_mask(1 - drawn, cropped)
+        read_onto(1 - drawn, cropped)
 
 
 def test_cells_grow_until_there_are_few_enough_and_still_cover_the_tissue(monkeypatch):
@@ -135,7 +139,7 @@ def test_cells_follow_a_crop_and_the_alignment_of_each_slice():
     ]
     drawn = np.zeros((3, 20, 32), bool)
     drawn[:, 4 + 5, 8 + 10] = True
-    mask = tissue.read_tissue_mask(drawn, Placement(raw=VoxelGrid(shape=drawn.shape), steps=steps))
+    mask = read_onto(drawn, Placement(raw=VoxelGrid(shape=drawn.shape), steps=steps))
     marked = np.array([(z, 5, 10 + 4 * z) for z in range(3)])
     assert np.argwhere(mask.cells).tolist() == (marked // mask.cell).tolist()
 
