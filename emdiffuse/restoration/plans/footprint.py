@@ -6,8 +6,8 @@ Conventions
 * A *shard* is one file of the output, and a *slab* a layer of shards along z. A *region* is a box of shards
   that a worker restores in one pass; the tiles that other regions need are saved to disk as *strips*.
 * The *quantities* of a voxel are its restored value and, optionally, its uncertainty.
-* Estimates are upper bounds in MB (10**6 bytes), for one tile at a time on a CPU; the `memory` benchmark
-  compares them with measurements. On a GPU they are for host memory, without that of the GPU driver.
+* Estimates are upper bounds in MB (10**6 bytes), for one tile at a time on a CPU. On a GPU they are for host
+  memory, without that of the GPU driver.
 """
 
 from math import prod
