@@ -126,8 +126,7 @@ def has_labelled_movie(paths: Sequence[str], reading: Reading) -> bool:
 def are_one_field(first: Source, second: Source) -> bool:
     """Return whether two files hold a single image, and either another or a stack that may be frames."""
     shallow, deep = sorted((first, second), key=lambda stack: stack.shape[0])
-    spacing, pixel, _ = deep.stated_size
-    states_slices = deep.shape[0] > 1 and not deep.frames and spacing not in (None, pixel)
+    states_slices = deep.shape[0] > 1 and not deep.frames and deep.stated_size[0] is not None
     return shallow.shape[0] == 1 and not (states_slices or is_volume(deep))
 
 
