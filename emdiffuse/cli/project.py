@@ -310,8 +310,8 @@ def clean(
     with enter_run_folder(folder) as (config, run):
         if not dry_run:
             hold_lock(Path.cwd())
-        cleaning = StoreCleaner(config, run)
-        for line in () if dry_run else cleaning.withdraw_exports():
+        cleaning = StoreCleaner(config, run, dry_run)
+        for line in cleaning.withdraw_exports():
             echo(line)
         stores = cleaning.closed_orders() if orders else cleaning.stores()
         echo(format_cleaning_plan(stores))

@@ -84,13 +84,15 @@ class SentFolders:
         folder = layout.delivery_folder(self.results, group)
         identities = self._identities.get(group, {})
         wanted = self.wanted.get(group, {})
-        recorded = {Path(name): text for name, text in self._saved.get("folders", {}).get(group, {}).items()}
+        recorded = self._recorded(group)
         present = {
             name
             for name, identity in identities.items()
             if _holds(folder / name, identity, recorded.get(name)) or _is_link(folder / name, wanted[name])
         }
         arriving = {name: wanted[name] for name in identities.keys() - present}
+        if folder.is_dir():
+            remove_leftovers(folder)
         leaving = sorted(set(self._own_entries(folder, recorded, identities)) - present)
 
         is_protected = folder.exists() and not os.access(folder, os.W_OK)
@@ -118,13 +120,22 @@ class SentFolders:
             if isinstance(source, Path) and is_copy(withdrawn, source):
                 remove(withdrawn)
 
+    def removable(self, group: str) -> list[Path]:
+        """Return the paths within a folder of all that `build` could withdraw from it."""
+        folder = layout.delivery_folder(self.results, group)
+        return (
+            sorted(self._own_entries(folder, self._recorded(group), ())) if os.access(folder, os.W_OK) else []
+        )
+
+    def _recorded(self, group: str) -> dict[Path, str]:
+        return {Path(name): text for name, text in self._saved.get("folders", {}).get(group, {}).items()}
+
     def _own_entries(
         self, folder: Path, recorded: Mapping[Path, str], wanted: Collection[Path]
     ) -> Iterator[Path]:
         """Yield what a project has put into a folder. Where the record is silent, the files tell."""
         if not folder.is_dir():
             return
-        remove_leftovers(folder)
         of_images = {folder / name.parent for name in (*recorded, *wanted)}
         of_images |= {page.with_suffix("") for page in folder.glob("*.html") if _is_page(page)}
         for parent in (path for path in {folder, *of_images} if not Manifest(path).is_ours):

@@ -393,6 +393,24 @@ def test_closing_an_order_leaves_nothing_but_the_files_of_the_user(has_raw_data)
     assert left == {file.relative_to(RESULTS).as_posix() for file in own}
 
 
+@pytest.mark.parametrize("listing", [StoreCleaner.stores, StoreCleaner.closed_orders])
+@pytest.mark.parametrize(("group", "format"), [("meier", "tiff"), (None, "ome-zarr")])
+def test_dry_run_lists_all_that_is_deleted(listing, group, format):
+    hand_over(in_group(group, format))
+    export_volume(RESTORED, layout.delivery_folder(RESULTS, group) / "a-m-small.tif", bits=8)
+    before = contents(RESULTS)
+    dry_run = StoreCleaner(without_the_specimen(), Path(), is_dry_run=True)
+    dry_run.withdraw_exports()
+    foreseen = format_cleaning_plan(listing(dry_run))
+    assert contents(RESULTS) == before
+    stores = listing(cleaner_of(without_the_specimen()))
+    real = format_cleaning_plan(stores)
+    assert all(str(store.path) in real for store in stores)
+    assert foreseen.count("\n") == real.count("\n")
+    assert foreseen.splitlines()[-1] == real.splitlines()[-1]
+    assert str(layout.delivery_folder(RESULTS, group) / "a-m") in foreseen
+
+
 def test_closing_finds_the_images_that_have_left_a_listed_folder():
     config = in_group("meier")
     files = [WITHDRAWN / f"a-m/restored-{image}.tif" for image in ("old", "new")]

@@ -34,9 +34,10 @@ from emdiffuse.project.running.data.remains import remains_of_changes
 from emdiffuse.project.running.data.remaking import store_dependencies
 from emdiffuse.project.running.data.unlisted import (
     ClosedOrders,
-    holds_unlisted_exports,
     raw_data_loss,
     shows_other_data,
+    spared_groups,
+    still_delivered,
     unlisted_exports,
     unlisted_results,
 )
@@ -74,10 +75,14 @@ class IntermediateStore:
 
 
 class StoreCleaner:
-    """Finds and deletes the intermediate stores of the run in a `folder`."""
+    """Finds and deletes the intermediate stores of the run in a `folder`.
 
-    def __init__(self, config: Project, folder: Path) -> None:
+    A dry run withdraws no exports, and so finds them in the folders of the groups.
+    """
+
+    def __init__(self, config: Project, folder: Path, is_dry_run: bool = False) -> None:
         self.folder = folder
+        self._is_dry_run = is_dry_run
         self.results = folder / layout.RESULTS
         self._judge = Judge(list_jobs(config, folder))
         self.config = config = with_decisions(config, self.results)
@@ -109,6 +114,11 @@ class StoreCleaner:
         return dict(remains_of_changes(self._judge))
 
     @cached_property
+    def _delivered(self) -> dict[Path, Path]:
+        is_due = self._is_dry_run and unlisted_results(self.config, self.results)
+        return still_delivered(self.config, self.results) if is_due else {}
+
+    @cached_property
     def _named_inputs(self) -> set[Path]:
         return set(self._configured_inputs())
 
@@ -120,7 +130,7 @@ class StoreCleaner:
         origins: dict[Path, Path] = {}  # the store that records the raw files of each path
         for store in sorted(self.results.glob(layout.restored_store(Path(), "*", "*").as_posix())):
             own = [store] if store in unlisted else []
-            origins |= dict.fromkeys([*own, *unlisted_exports(store, self.config)], store)
+            origins |= dict.fromkeys([*own, *unlisted_exports(store, self.config, self._delivered)], store)
         origins |= {store: store for store in stores if not store.name.startswith(TRASH_PREFIX)}
         losses = {store: raw_data_loss(store, self.results) for store in set(origins.values())}
 
@@ -160,23 +170,20 @@ class StoreCleaner:
 
     def withdraw_exports(self) -> list[str]:
         """Build those folders afresh that hold unlisted results, as a run would; return lines on that."""
-        unlisted = unlisted_results(self.config, self.results)
-        if not unlisted:
+        if self._is_dry_run or not unlisted_results(self.config, self.results):
             return []
-        groups = {
-            self.config.datasets[item.dataset].group or "" for item in self.config.exported_restorations
-        }
-        spared = {group for group in groups if not holds_unlisted_exports(group, unlisted)}
-        notices = list(column_notices(self.config, self.results)) if groups - spared else []
-        lines, errors = hand_over(self._judge, spared=spared)
+        is_spared = spared_groups(self.config, self.results)
+        notices = [] if all(is_spared.values()) else list(column_notices(self.config, self.results))
+        lines, errors = hand_over(self._judge, spared={group for group in is_spared if is_spared[group]})
         return [*notices, *lines, *errors]
 
     def closed_orders(self) -> list[IntermediateStore]:
         """Return all data of the datasets that are no longer listed, even if their raw files are gone."""
         orders = ClosedOrders(self.config, self.results)
         stores = []
-        for path in orders.data():
+        for path in (*orders.data(), *orders.among(self._delivered)):
             is_store = path.is_dir() and path.parent.name != "exported" and "withdrawn" not in path.parts
+            is_store &= path not in self._delivered
             is_last = is_store and path.name.endswith(".ome.zarr") and raw_data_loss(path, self.results)
             reason = None if _is_record(path) else _irreplaceable_content(path)
             is_export = {"exported", "withdrawn"} & set(path.relative_to(self.results).parts)
@@ -322,8 +329,7 @@ def format_cleaning_plan(stores: Sequence[IntermediateStore]) -> str:
         part = {store.path: size for store, size in sizes.items() if store.kind == kind}
         if part:
             lines.append(heading.format(total=_format_size(sum(part.values()))))
-        shown = (path for path in part if kind != "closed" or path.is_dir() or "withdrawn" in path.parts)
-        lines += [f"{_format_size(part[path]):>8}  {path}" for path in shown]
+        lines += [f"{_format_size(size):>8}  {path}" for path, size in part.items()]
     lines.append(
         f"This frees {_format_size(sum(sizes.values()))}. Raw data, models and listed results are kept."
     )

@@ -1,7 +1,7 @@
 """The results and the datasets that the configuration no longer lists, such as those of a closed order."""
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from glob import escape
 from pathlib import Path
@@ -16,6 +16,7 @@ from emdiffuse.runtime.files.records import json_or_empty
 from emdiffuse.stores.provenance import recorded_sources
 from emdiffuse.writers.export_record import export_of, read_export
 from emdiffuse.writers.export_stamps import MEASURED_LABEL, exported_result
+from emdiffuse.writers.sent_folders import SentFolders
 from emdiffuse.writers.stamps import is_made_from_content
 
 DATA_FOLDERS = (
@@ -43,7 +44,29 @@ def unlisted_results(config: Config, results: Path) -> list[Path]:
     return sorted(set(results.glob(layout.restored_store(Path(), "*", "*").as_posix())) - listed)
 
 
-def holds_unlisted_exports(group: str, unlisted: Collection[Path]) -> bool:
+def spared_groups(config: Config, results: Path) -> dict[str, bool]:
+    """Return for each listed group whether its folder is free of unlisted results."""
+    unlisted = unlisted_results(config, results)
+    groups = {config.datasets[item.dataset].group or "" for item in config.exported_restorations}
+    return {group: not _holds_unlisted_exports(group, unlisted) for group in groups}
+
+
+def still_delivered(config: Config, results: Path) -> dict[Path, Path]:
+    """Return the files that a cleaning may withdraw first, each with its path within its group's folder."""
+    exports = filter(None, (export_of(config, results, item) for item in config.exported_restorations))
+    wanted = {export.name_of(file) for export in exports for file in export.files}
+    is_spared = spared_groups(config, results)
+    folders = SentFolders(results, {})
+    return {
+        layout.delivery_folder(results, group) / name: name
+        for group in folders.groups
+        if not is_spared.get(group)
+        for name in folders.removable(group)
+        if name not in wanted
+    }
+
+
+def _holds_unlisted_exports(group: str, unlisted: Collection[Path]) -> bool:
     """Return whether the folder of a group has any file of some `unlisted_results`."""
     for store in unlisted:
         results = store.parents[3]
@@ -53,8 +76,11 @@ def holds_unlisted_exports(group: str, unlisted: Collection[Path]) -> bool:
     return False
 
 
-def unlisted_exports(store: Path, config: Config) -> list[Path]:
-    """Return the exports of a result and of its measured slices that are no longer to be handed over."""
+def unlisted_exports(store: Path, config: Config, leaving: Collection[Path] = ()) -> list[Path]:
+    """Return the exports of a result and of its measured slices that are no longer to be handed over.
+
+    The `leaving` files count as withdrawn already.
+    """
     results = store.parents[3]
     dataset, label, _ = store.parts[-3:]
     items = (item for item in config.restorations_of(dataset) if item.label == label)
@@ -66,6 +92,7 @@ def unlisted_exports(store: Path, config: Config) -> list[Path]:
     for path in layout.withdrawn_folder(results).glob(f"*{escape(dataset)}*"):
         candidates = [path] if Manifest(path).is_ours else path.glob("*")  # a folder of separate images
         files |= {file for file in candidates if exported_result(results, file) in subjects}
+    files |= {file for file in leaving if dataset in str(file) and exported_result(results, file) in subjects}
     return sorted(file for file in files if file.exists())
 
 
@@ -118,6 +145,14 @@ class ClosedOrders:
         if shown & self.names:
             yield from filter(Path.exists, map(report.with_suffix, (".html", ".csv", ".json")))
 
+    def among(self, delivered: Mapping[Path, Path]) -> Iterator[Path]:
+        """Yield those of the `still_delivered` files that count as their data once they are withdrawn."""
+        names = {*self.names, *(name.partition("#")[0] for name in self.names)} - self._listed
+        for file, name in delivered.items():
+            withdrawn = layout.withdrawn_folder(self.results) / name.parts[0]
+            if self._is_named_after(names, withdrawn) or self._is_closed_export(file):
+                yield file
+
     def forget(self) -> None:
         """Remove the records, the logs and the empty folders of those whose stores are all deleted."""
         names = {name for name in self.names if not self._has_stores(name)}
@@ -156,16 +191,15 @@ class ClosedOrders:
             yield from (receipt, layout.earlier_results(results) / "report")
 
     def _named_after(self, names: Collection[str], folder: Path) -> Iterator[Path]:
-        """Yield the entries of a folder whose names begin with one of some names, and with no longer one."""
-        for path in sorted(folder.glob("*")):
-            name = PREFIX_PATTERN.sub("", path.name)
-            texts = (path.name, name) if folder.name == "withdrawn" or path.name[0] == "." else (path.name,)
-            starts = (text[: end.start()] for text in texts for end in re.finditer(r"-|\.(?!\d)|$", text))
-            known = (
-                start for start in starts if start in self._listed or start in self.names or start in names
-            )
-            if max(known, key=len, default=None) in names:
-                yield path
+        return (path for path in sorted(folder.glob("*")) if self._is_named_after(names, path))
+
+    def _is_named_after(self, names: Collection[str], path: Path) -> bool:
+        """Return whether the name of a path begins with one of some names, and with no longer one."""
+        name = PREFIX_PATTERN.sub("", path.name)
+        texts = (path.name, name) if path.parent.name == "withdrawn" or path.name[0] == "." else (path.name,)
+        starts = (text[: end.start()] for text in texts for end in re.finditer(r"-|\.(?!\d)|$", text))
+        known = (start for start in starts if start in self._listed or start in self.names or start in names)
+        return max(known, key=len, default=None) in names
 
 
 def _outputs_in(path: Path) -> Iterator[Path]:
