@@ -423,6 +423,16 @@ def test_closing_finds_the_images_that_have_left_a_listed_folder():
     assert set(files) & set(ClosedOrders(config, RESULTS).data()) == {files[0]}
 
 
+def test_closing_a_folder_of_unlike_images_forgets_its_group():
+    deliver(in_group("meier"))
+    config = without_the_specimen()
+    RESTORED.parents[1].rename(RESULTS / "restored/a#image")
+    shutil.rmtree(ACQUIRED)
+    cleaner = StoreCleaner(config, Path())
+    cleaner.close_orders([store.path for store in cleaner.closed_orders()])
+    assert not layout.recipient(RESULTS, "a").exists()
+
+
 def test_cleaning_publishes_nothing_for_other_orders():
     hand_over(in_group("meier"))
     config = in_group("rossi", notes={"invoice": "unpaid"})

@@ -161,6 +161,7 @@ class ClosedOrders:
                 remove(record)
         for folder in {name.partition("#")[0] for name in names} - self._listed:
             remove(layout.listed_images(self.results, folder))
+            remove(layout.recipient(self.results, folder))
         for record in self._records(names - self._listed):
             remove(record)
         for folder in DATA_FOLDERS:
