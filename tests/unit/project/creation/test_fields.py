@@ -28,6 +28,7 @@ DEEP = np.stack([np.cos(z / 7) * FIELDS[0] + np.sin(z / 7) * (FIELDS[1] - 128) f
 DEEP += 128 - DEEP.mean((1, 2), keepdims=True)
 """Slices whose tissue has changed entirely by the last one."""
 VOLUME = {"imagej": True, "resolution": (0.1, 0.1), "metadata": {"axes": "ZYX", "unit": "nm", "spacing": 20}}
+CUBES = VOLUME | {"metadata": VOLUME["metadata"] | {"spacing": 10}}
 
 
 def save(name, values, axes=None, **options):
@@ -322,13 +323,14 @@ def test_scans_that_cannot_be_averaged_are_restored_alone():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("truth", "metadata"), [(DEEP, VOLUME), (DEEP[:2], VOLUME), (DEEP[:10:2], {}), (DEEP[:9:3], {})]
+    ("truth", "metadata"),
+    [(DEEP, VOLUME), (DEEP[:2], VOLUME), (DEEP[:3], CUBES), (DEEP[:10:2], {}), (DEEP[:9:3], {})],
 )
 def test_volume_beside_its_projection_is_restored_and_not_taken_for_frames(truth, metadata):
     volume = scan("cell", truth)
     save("raw/cell.tif", volume, **metadata)
     save("raw/AVG_cell.tif", volume.mean(0))
-    config, _ = init("--raw", "raw", "--voxel-size", "20,10,10")
+    config, _ = init("--raw", "raw", "--voxel-size", "10" if metadata is CUBES else "20,10,10")
     assert not config.models and "raw/cell.tif" in [dataset.source for dataset in config.datasets.values()]
 
 
