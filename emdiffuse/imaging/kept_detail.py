@@ -153,8 +153,8 @@ def _spectra(image: NDArray[Any], is_valid: NDArray[np.bool_]) -> Floats:
     cells = _cells(image).swapaxes(1, 2).astype(np.float64, order="C")
     cells[~is_valid] = 0
     basis = cosine_basis()
-    along_y = (basis @ cells).reshape(-1, CELL_SIDE)
-    return np.asarray(along_y @ basis.T).reshape(*is_valid.shape, CELL_SIDE**2)
+    # One large product would start the threads of BLAS, which compete with those that compare the slices.
+    return np.asarray(basis @ cells @ basis.T.copy()).reshape(*is_valid.shape, CELL_SIDE**2)
 
 
 def _gain(before: Floats, after: Floats, is_compared: NDArray[np.bool_]) -> float:
