@@ -28,7 +28,7 @@ def dataset(*keys):
         ("float32: true", [STACK], [PAIRS]),
         ("images: true", [STACK, DEGRADED], [THINNED]),
         ("channel: 1", [PAIRS], [DEGRADED]),
-        ("step: 2", [STACK], [PAIRS]),
+        ("step: 2", [STACK, PAIRS], [THINNED]),
         ("instrument: fib-sem", [STACK, IMAGES], [PAIRS, f"{IMAGES}, frames: true"]),
         ("slice_thickness: 1", [STACK], [IMAGES, THINNED]),
         (
