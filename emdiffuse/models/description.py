@@ -245,10 +245,6 @@ class ModelDescription(Record):
         """Return whether noisy thick slices constrain the result less than clean ones."""
         return self.corrects_slices or denoising_step
 
-    def only_interpolates(self, factor: Fraction | float, sampler: Sampler) -> bool:
-        """Return whether the gaps are filled by interpolation alone, without the network."""
-        return self.interpolates(factor, sampler) and not self.helps_in_narrow_gaps
-
     def interpolates(self, factor: Fraction | float, sampler: Sampler) -> bool:
         """Return whether the gaps are so narrow that interpolation is used, alone or with the network.
 

@@ -59,9 +59,10 @@ def resolve_device(device: str) -> str:
     kind, _, number = device.partition(":")
     if kind not in ("cpu", "cuda", "mps") or (number and not number.isdecimal()):
         raise ConfigError(f"--device: there is no device '{device}'; give auto, cpu, gpu, cuda:0 or mps")
+    index = int(number or 0)
     if kind == "cuda":
-        _require_nvidia_gpu(asked, int(number or 0))
-    if kind == "mps" and not (has_apple_gpu and int(number or 0) == 0):
+        _require_nvidia_gpu(asked, index)
+    if kind == "mps" and (index > 0 or not has_apple_gpu):
         available = "it has one Apple GPU" if has_apple_gpu else "PyTorch finds no Apple GPU"
         raise ConfigError(
             f"--device: there is no '{device}' on this machine: {available}; use `--device auto`"

@@ -136,10 +136,8 @@ class Site:
         account = self.account_of(request)
         qos = request.qos or account.qualities[0]
         partitions = self.partitions_of(request)
-        return not partitions or any(
-            each.lists("Accounts", account.name) and each.lists("Qos", qos) and not each.is_closed
-            for each in partitions
-        )
+        admitting = [each for each in partitions if each.lists("Accounts", account.name)]
+        return not partitions or any(each.lists("Qos", qos) and not each.is_closed for each in admitting)
 
     def limit(self, request: JobRequest, key: str) -> int | None:
         """Return the stated limit on a field of a request, the tightest among its partitions."""

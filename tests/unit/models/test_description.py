@@ -117,17 +117,17 @@ def test_noisy_slices_are_discounted_by_a_correcting_model_or_after_denoising():
 @pytest.mark.parametrize(
     ("keys", "factor", "sampler", "expected"),
     [
-        ({}, 1.99, {}, (True, True)),
-        ({}, 1.9999, {}, (False, False)),
-        ({"helps_in_narrow_gaps": True}, 1.5, {}, (True, False)),
-        ({"factors": (1, 6)}, 1.5, {}, (False, False)),
-        ({}, 1.5, {"texture": 0.5}, (False, False)),
-        ({}, 1.5, {"sharpen": 0.5}, (False, False)),
+        ({}, 1.99, {}, True),
+        ({}, 1.9999, {}, False),
+        ({"helps_in_narrow_gaps": True}, 1.5, {}, True),
+        ({"factors": (1, 6)}, 1.5, {}, False),
+        ({}, 1.5, {"texture": 0.5}, False),
+        ({}, 1.5, {"sharpen": 0.5}, False),
     ],
 )
 def test_narrow_untrained_gaps_are_interpolated_unless_grain_is_wanted(keys, factor, sampler, expected):
     model, sampler = volume(**keys), Sampler(**sampler)
-    assert (model.interpolates(factor, sampler), model.only_interpolates(factor, sampler)) == expected
+    assert model.interpolates(factor, sampler) == expected
 
 
 def test_model_is_trained_for_all_factors_between_its_own():

@@ -97,7 +97,7 @@ def test_new_inputs_at_first_change_nothing_and_then_learn(small_model):
 def test_model_sees_what_was_removed_and_still_interpolates_narrow_gaps(trained):
     description = read_description(trained)
     assert description.sees_removed and description.has_variance
-    assert description.only_interpolates(Fraction(8, 5), Sampler())
+    assert description.interpolates(Fraction(8, 5), Sampler()) and not description.helps_in_narrow_gaps
 
 
 @pytest.mark.slow
