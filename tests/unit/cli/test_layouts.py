@@ -151,7 +151,8 @@ def expected(layout, option, entry_point):
     says_what_they_are = option in ("instrument", "model", "images")
     if entry_point in ("init", "adapt") and content == "pairs":
         is_lost = option in ("instrument", "images", "without")
-        return ["pairs"], option if is_lost else ""
+        is_said_later = (entry_point, option) == ("adapt", "without")  # as it converts the pairs
+        return ["pairs"], option if is_lost and not is_said_later else ""
     if entry_point in ("init", "adapt") and "like pairs" in layout and not says_what_they_are:
         return ["pairs"], "other fields" if entry_point == "init" else ""
     if option != "nothing" or len(singles) == 1:

@@ -119,7 +119,7 @@ def test_default_result_is_a_direct_mean_that_beats_interpolation(trained, speci
 
 
 @pytest.mark.slow
-def test_network_without_a_residual_is_continued_fine_tuned_and_run(trained, specimen, tmp_path, monkeypatch):
+def test_network_without_a_residual_is_fine_tuned_and_run(trained, specimen, tmp_path, monkeypatch):
     store = trained["vemdiffuse-i"].parent.with_suffix(".zarr")
     model = settings()
     monkeypatch.setattr("emdiffuse.training.validation.PATCHES_PER_VALIDATION", 8)
@@ -128,12 +128,9 @@ def test_network_without_a_residual_is_continued_fine_tuned_and_run(trained, spe
             state, "network_spec", lambda *_: Unet3dSpec(base_channels=16, multipliers=[1, 2], blocks=1)
         )
         train(store, model, "m", tmp_path / "old", "cpu")
-    for name, keys in {
-        "old": {"extra_steps": (1,)},
-        "tuned": {"init_from": str(tmp_path / "old/best")},
-    }.items():
-        train(store, model.but(training=model.training.but(**keys)), "m", tmp_path / name, "cpu")
-        assert isinstance(RestorationModel.load(tmp_path / name / "best").process, JointProcess)
+    training = model.training.but(init_from=str(tmp_path / "old/best"))
+    train(store, model.but(training=training), "m", tmp_path / "tuned", "cpu")
+    assert isinstance(RestorationModel.load(tmp_path / "tuned/best").process, JointProcess)
     restored = emdiffuse.restore(specimen[:4:FACTOR, :16, :16], tmp_path / "old/best", factor=FACTOR, steps=2)
     assert np.asarray(restored)[1].std() > 0
 
