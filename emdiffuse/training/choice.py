@@ -65,11 +65,6 @@ class Improvement(NamedTuple):
         return self.decibels > max(self.error, MIN_GAIN_DB)
 
     @property
-    def lower_end(self) -> float:
-        """The gain to state for a winner, in dB. Being selected by its score, it gains less elsewhere."""
-        return self.decibels - self.error
-
-    @property
     def reversed(self) -> Improvement:
         """The gain of the other model."""
         return Improvement(-self.decibels, self.error)
@@ -84,6 +79,7 @@ class Measurement(NamedTuple):
     * fault: what speaks against the trained model, whatever its gain.
     * samples: the gain of its samples, if they were compared.
     * baseline: the other model, in words.
+    * is_optimistic: whether a winner gains less elsewhere, as a denoiser does that was chosen on few fields.
     """
 
     gain: Improvement
@@ -92,6 +88,12 @@ class Measurement(NamedTuple):
     fault: str = ""
     samples: Improvement = Improvement(0.0, 0.0)
     baseline: str = "the starting model"
+    is_optimistic: bool = False
+
+    @property
+    def stated_gain(self) -> float:
+        """The gain to state for a winner, in dB: the lower end of its interval, if it is optimistic."""
+        return self.gain.decibels - (self.gain.error if self.is_optimistic else 0)
 
     def __str__(self) -> str:
         gain, error = self.gain
@@ -99,8 +101,8 @@ class Measurement(NamedTuple):
         direction = "better" if gain > 0 else "worse"
         comparison = f"dB {direction} than {self.baseline} on {self.data}{CAVEATS[self.reference]}"
         text = f"{amount} {comparison}"
-        if self.gain.is_clear:
-            text = f"{self.gain.lower_end:.2f} {comparison}, by the lower end of {amount} dB"
+        if self.gain.is_clear and self.is_optimistic:
+            text = f"{self.stated_gain:.2f} {comparison}, by the lower end of {amount} dB"
         if self.samples.is_clear:
             text += f"; its samples were {self.samples.decibels:.2f} dB better (CRPS)"
         return text

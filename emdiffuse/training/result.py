@@ -167,7 +167,7 @@ def _compared(trained: TrainedModel, run: TrainingRun, work: Path) -> TrainedMod
     deficit = round(-gain.decibels, 2) if -gain.decibels > MIN_GAIN_DB else None
     outcome = f"{deficit:.2f} dB worse" if deficit else NO_CLEAR_WIN
     if deficit is None and gain.is_clear:
-        outcome = f"{gain.lower_end:.2f} dB better"
+        outcome = f"{comparison.measurement(gain).stated_gain:.2f} dB better"
     return _with_verdict(kept, f"{outcome} than {pretrained} on its held-out data", deficit)
 
 
@@ -231,7 +231,7 @@ class _ModelComparison:
                 scores = filtered_scores
         if description.scale != self.start.description.scale:
             baseline, gain = self._gain_over_best_baseline(scores)
-            measurement = self._measurement(gain)._replace(baseline=baseline)
+            measurement = self.measurement(gain)._replace(baseline=baseline)
             return trained.description, choose("another zoom", measurement)
         gain = scores.gain_over(self._scores(self.start))
         if self.patches.facts.lateral:
@@ -240,7 +240,7 @@ class _ModelComparison:
 
     def _without_kept_noise(self, trained: RestorationModel, gain: Improvement) -> Measurement:
         """Return the gain of a model, less what it may owe to noise that targets share with their inputs."""
-        measurement = self._measurement(gain)
+        measurement = self.measurement(gain)
         has_targets = self.patches.facts.measured and measurement.reference == "measured"
         if not (self.model.task == "emdiffuse-n" and self.trials and has_targets and gain.is_clear):
             return measurement
@@ -295,7 +295,7 @@ class _ModelComparison:
         baseline = min(baselines, key=lambda name: baselines[name].errors.mean())
         return baseline, scores.gain_over(baselines[baseline])
 
-    def _measurement(self, gain: Improvement) -> Measurement:
+    def measurement(self, gain: Improvement) -> Measurement:
         """Return a gain on the held-out data, with what these data are."""
         data = "held-out regions" if self.trials else "held-out patches"
         if self.model.task == "vemdiffuse-a" and self.trials:
@@ -305,7 +305,8 @@ class _ModelComparison:
         elif self.model.task == "emdiffuse-n":
             data += " of single images"
         reference = _reference(self.patches)
-        return Measurement(gain, reference, f"degraded copies of {data}" if reference == "degraded" else data)
+        data = f"degraded copies of {data}" if reference == "degraded" else data
+        return Measurement(gain, reference, data, is_optimistic=self.model.task == "emdiffuse-n")
 
     def _objection(self) -> str:
         """Return why weights that score well enough are not kept, if there is such a reason."""

@@ -65,7 +65,7 @@ def choice_of(trained, gain, error, reference="measured", **others):
 def test_earliest_best_step_is_kept_and_gain_is_relative_to_the_start():
     history = curve([21, 20.5, 20.5], begun=True)  # the comparison decides, not these patches
     better = assess_convergence(history, "", choice_of(True, 0.3, 0.1))
-    assert (better.kept_step, better.gain) == (100, 0.3) and "0.20 dB better" in better.kept
+    assert (better.kept_step, better.gain) == (100, 0.3) and "0.30 ± 0.10 dB better" in better.kept
     same = assess_convergence(history, "", choice_of(False, 0.3, 0.4))
     assert (same.kept_step, same.gain) == (0, 0) and "unchanged" in same.kept
     assert assess_convergence(curve([20, 21]), "").gain is None
@@ -113,7 +113,11 @@ def test_small_rise_counts_against_noisy_pixels_and_a_fall_keeps_its_sign_only_i
         ),
         (
             choice_of(False, 0.3, 0.1, fault="it is odd"),
-            "the lower end of 0.30 ± 0.10 dB, but it is odd",
+            "better than the starting model on regions, but it is odd",
+        ),
+        (
+            choice_of(True, 0.3, 0.1, is_optimistic=True),
+            "0.20 dB better than the starting model on regions, by the lower end of 0.30 ± 0.10 dB",
         ),
         (
             choice_of(True, 0.3, np.inf, "estimated"),

@@ -187,7 +187,7 @@ def test_left_out_slices_tell_a_network_from_interpolation(tmp_path_factory, tmp
 @pytest.mark.parametrize(
     ("layered", "statement"),
     [
-        (False, "kept: step 2, 1.00 dB better than the starting model on slices left out"),
+        (False, "kept: step 2, 1.00 ± 0.00 dB better than the starting model on slices left out"),
         (True, "but the tissue changes"),
     ],
 )
