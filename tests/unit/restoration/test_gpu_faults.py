@@ -13,7 +13,6 @@ from restoring import settings
 from scipy.ndimage import gaussian_filter
 
 import emdiffuse
-from benchmarks.support import data
 from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100, GTX, M2
 from emdiffuse.config import Sampler
@@ -265,7 +264,7 @@ def test_launches_and_waits_per_tile_stay_within_their_budget(
 ):
     model = model_folder(name)
     restoration = decide(Enhancement(model, Sampler(**sampler)), InputSurvey()).restoration("input")
-    volume = data.write_volume(tmp_path / "input.ome.zarr", membranes(*stack), (60, 10, 10))
+    volume = write_volume(tmp_path / "input.ome.zarr", membranes(*stack), (60, 10, 10))
     with simulated(A100, dry=True) as usage:
         loaded = RestorationModel.load(model, "cuda")
         for run in ("first", "second"):  # the first also loads what is needed only once

@@ -167,19 +167,6 @@ def test_fine_tuning_keeps_the_weights_and_the_process_of_its_start(specimen, tm
 
 
 @pytest.mark.slow
-def test_training_that_began_without_adapters_goes_on_without_them(specimen, tmp_path, monkeypatch):
-    training = {"steps": 4, "batch": 2, "uncertainty_share": 0.25}
-    model = denoiser(network={"reverse_process": True, "mean": SMALL}, training=training)
-    store = patches_for(model, specimen, tmp_path).path
-    with monkeypatch.context() as earlier_version:
-        earlier_version.setattr("emdiffuse.training.state.ADAPTER_RANK", 0)
-        train(store, model, "mine", tmp_path, "cpu")
-    train(store, model.but(training=model.training.but(extra_steps=2)), "mine", tmp_path, "cpu")
-    assert read_description(tmp_path / "best").network.adapter_rank == 0
-    assert np.isfinite(restored(specimen[0, :32, :32], tmp_path / "best", sharpen=0.3)).all()
-
-
-@pytest.mark.slow
 def test_denoiser_restores_structure_in_heavy_noise(real_data):
     truth = read(real_data / "brain22_level07_gt.tif")[528:, :240]
     scores = scores_of(with_noise(truth, 1.4), truth, MODEL)

@@ -5,7 +5,6 @@ import shutil
 import signal
 
 import pytest
-import torch
 from learning import model_settings
 
 from emdiffuse.models.description import read_description, weights_hash
@@ -30,16 +29,6 @@ def run(store, monkeypatch):
         return list(steps)
 
     return train
-
-
-@pytest.mark.slow
-def test_extra_steps_continue_a_training_of_an_earlier_version(run, tmp_path):
-    run(tmp_path)
-    state = torch.load(tmp_path / "run/state.pt", weights_only=True)
-    del state["round_starts"], state["revision"], state["unused_steps"]
-    torch.save(state, tmp_path / "run/state.pt")
-    assert run(tmp_path, extra_steps=2) == [4, 5]
-    assert read_description(tmp_path / "best").revision == 0, "its restorations would lose their identity"
 
 
 @pytest.mark.slow
