@@ -123,7 +123,9 @@ class CellStatistics(ABC):
         for row, column in np.ndindex(shape_of(box[1:])):
             index = (box[1].start + row, box[2].start + column)
             cell = relative_to(self.grid.box(*index), area)
-            images = {z: image[cell] for z, image in zip(zs, pixels, strict=True) if z not in self.missing}
+            # A view would keep the pixels of this group in memory while the next one is read.
+            copied = pixels[:, *cell].copy()
+            images = {z: image for z, image in zip(zs, copied, strict=True) if z not in self.missing}
             chosen = compress(range(box[0].start, box[0].stop), selected[:, row, column])
             yield CellStack(
                 index, images, {z: self._measures_polarity(z, *index) for z in chosen if z in images}
