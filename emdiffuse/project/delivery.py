@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Collection
+from glob import escape
 from pathlib import Path
 
 from emdiffuse.acquisition.unlike_images import record_images
@@ -85,9 +86,13 @@ def _assign(jobs: JobList, dataset: str, group: str) -> str | None:
     Without the raw data, a corrected group looks like a new order whose file is still to arrive at that path.
     """
     name = jobs.project.datasets[dataset].part_of or dataset
+    is_lost = jobs.raw[jobs.project.origin(dataset)].loss
+    if is_lost:  # after an upgrade, only a variant that is no longer listed may tell the group
+        for marker in jobs.results.glob(layout.export_marker(Path(), escape(name), "*").as_posix()):
+            migrate_export(marker)
     file = layout.recipient(jobs.results, name)
     earlier = file.read_text(encoding="utf-8", errors="replace") if file.exists() else None
-    if earlier not in (None, group) and jobs.raw[jobs.project.origin(dataset)].loss:
+    if earlier not in (None, group) and is_lost:
         return (
             f"error: datasets.{name}: its result was made for {earlier}, and without its raw data it is not "
             f"given to {group}; bring these or, if it is the same specimen, delete {file}"

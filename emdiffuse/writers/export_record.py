@@ -17,6 +17,8 @@ from emdiffuse.runtime.files.replacing import foreign_content
 
 PAGE_MARK = "page-of:"
 """The start of the history of each page that is handed over."""
+UNKNOWN_RECIPIENT = "an earlier order"
+"""Stands for the group of an export that 0.9.0 has withdrawn, which it did not record."""
 
 
 class ExportedImage(NamedTuple):
@@ -141,12 +143,22 @@ def migrate_export(marker: Path) -> None:
     folder = marker.with_suffix("")
     if export is None or export.path.parent == folder:
         return
+    _keep_recipient(marker, export.path.parent)
     for file in filter(Path.exists, export.files):
         link_into_place(file, folder / export.name_of(file))
     written = marker.stat()
     parts = tuple(folder / export.name_of(part) for part in export.parts)
     export._replace(path=folder / export.path.name, parts=parts).write(marker)
     os.utime(marker, ns=(written.st_atime_ns, written.st_mtime_ns))  # users' rules may depend on it
+
+
+def _keep_recipient(marker: Path, folder: Path) -> None:
+    """Record the group of a dataset, which 0.9.0 stored only as the `folder` of its export."""
+    is_withdrawn = folder.match(layout.withdrawn_folder(layout.RESULTS))
+    if is_withdrawn or folder.match(layout.delivery_folder(layout.RESULTS, "*")):
+        file = layout.recipient(marker.parents[3], marker.parts[-3])
+        if not file.exists():
+            write_atomically(file, UNKNOWN_RECIPIENT if is_withdrawn else folder.name)
 
 
 def spoilt_export(marker: Path, destination: Path) -> str | None:

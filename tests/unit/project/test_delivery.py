@@ -336,10 +336,42 @@ def test_protected_folder_keeps_the_pages_of_an_earlier_release(monkeypatch):
     assert "write-protected" in hand_over(in_group("meier", "mrc"))[0]
 
 
-def test_export_of_an_earlier_release_is_taken_over_untouched():
-    deliver(in_group("meier")).write(MARKER)
+def deliver_as_an_earlier_release(group):
+    """Leave what 0.9.0 stored: the files in the group's folder, and their paths in the marker."""
+    deliver(in_group(group)).write(MARKER)
     shutil.rmtree(layout.export_folder(RESULTS, "a", "m"))
     layout.delivery_record(RESULTS).unlink()
+    layout.recipient(RESULTS, "a").unlink(missing_ok=True)
+
+
+@pytest.mark.parametrize("history", ["listed", "withdrawn", "other format", "other variant"])
+def test_first_run_after_an_upgrade_gives_a_result_of_lost_files_to_no_other_group(history):
+    deliver_as_an_earlier_release("meier")
+    shutil.rmtree("stack")
+    if history == "withdrawn":
+        (EXPORTED / "meier").rename(WITHDRAWN)
+        MARKER.write_text(MARKER.read_text().replace("exported/meier", "withdrawn"))
+    if history == "other variant":
+        RESTORED.parent.copy(RESULTS / "restored/a/old")
+        MARKER.unlink()
+    config = in_group("rossi", "mrc" if history == "other format" else "tiff")
+    for _ in range(2):
+        (error,) = hand_over(config)
+        assert contents(EXPORTED).keys() == {"rossi/index.html"}
+    assert ("meier" in error) == (history != "withdrawn")
+    Path(error.split()[-1]).unlink()
+    assert not hand_over(config) and (EXPORTED / "rossi/a-m.html").exists()
+
+
+@pytest.mark.parametrize("group", ["meier", None])
+def test_upgrade_leaves_a_result_of_lost_files_with_its_group_or_gives_it_the_first(group):
+    deliver_as_an_earlier_release(group)
+    shutil.rmtree("stack")
+    assert not hand_over(in_group("meier")) and contents(EXPORTED / "meier").keys() == FILES
+
+
+def test_export_of_an_earlier_release_is_taken_over_untouched():
+    deliver_as_an_earlier_release("meier")
     before = (EXPORTED / "meier/a-m.tif").stat()
     hand_over(in_group("meier"))
     assert read_export(MARKER).path.parent == layout.export_folder(RESULTS, "a", "m")
