@@ -310,10 +310,8 @@ def clean(
     with enter_run_folder(folder) as (config, run):
         if not dry_run:
             hold_lock(Path.cwd())
-        cleaning = StoreCleaner(config, run, dry_run)
-        for line in cleaning.withdraw_exports():
-            echo(line)
-        stores = cleaning.closed_orders() if orders else cleaning.stores()
+        cleaning = StoreCleaner(config, run, orders)
+        stores = cleaning.stores()
         echo(format_cleaning_plan(stores))
         unneeded = [store.path for store in stores if not store.kept]
         if dry_run or not unneeded:
@@ -321,7 +319,8 @@ def clean(
         if not (yes or _user_confirms("Delete them?")):
             print("Nothing was deleted. To delete these stores, add --yes.")
             return
-        (cleaning.close_orders if orders else cleaning.delete)(unneeded)
+        for line in cleaning.delete(unneeded):
+            echo(line)
     print(f"Deleted {plural(len(unneeded), 'store')}.")
 
 

@@ -18,13 +18,18 @@ from emdiffuse.writers.sent_folders import SentFolders, published_columns
 
 
 def hand_over(
-    judge: Judge, done: Collection[str] = (), refused: Collection[str] = (), spared: Collection[str] = ()
+    judge: Judge,
+    done: Collection[str] = (),
+    refused: Collection[str] = (),
+    spared: Collection[str] = (),
+    discarded: Collection[Path] = (),
 ) -> tuple[list[str], list[str]]:
     """Bring the folders of all groups up to date; return lines on what there is to send, and any errors.
 
     * done: the keys of the restorations that were exported after the `judge` had judged them.
     * refused: those whose specimens refuse their model, so that other weights made their earlier exports.
     * spared: the groups whose folders are left as they are.
+    * discarded: the files in the folders that the user has agreed to delete.
     """
     config = judge.jobs.project
     results = judge.jobs.results
@@ -50,7 +55,7 @@ def hand_over(
     folders = SentFolders(results, wanted, columns)
     for group in (group for group in folders.groups if group not in spared):
         try:
-            folders.build(group)
+            folders.build(group, discarded)
         except (OSError, EmdiffuseError) as error:
             is_complete[layout.delivery_folder(results, group)] = False
             errors.append(f"error: {layout.delivery_folder(results, group)} is not up to date: {error}")

@@ -79,8 +79,8 @@ class SentFolders:
         earlier = {*self._saved.get("folders", ()), *indexed} - {"", *self.wanted}
         return ["", *sorted(earlier), *sorted(self.wanted.keys() - {""})]
 
-    def build(self, group: str) -> None:
-        """Bring a folder up to date. One that is so already is not touched."""
+    def build(self, group: str, discarded: Collection[Path] = ()) -> None:
+        """Bring a folder up to date, unless it is so. The `discarded` files leave without being withdrawn."""
         folder = layout.delivery_folder(self.results, group)
         identities = self._identities.get(group, {})
         wanted = self.wanted.get(group, {})
@@ -105,11 +105,10 @@ class SentFolders:
             self.protected.append(folder)
             return
         if arriving or leaving:
-            for name in leaving:
+            for name in (name for name in leaving if folder / name not in discarded):
                 if not self._is_spare(folder / name, name, recorded.get(name), arriving.get(name)):
-                    self.withdrawn.append(
-                        keep_copy(folder / name, layout.withdrawn_folder(self.results) / name)
-                    )
+                    copy = keep_copy(folder / name, layout.withdrawn_folder(self.results) / name)
+                    self.withdrawn.append(copy)
             self._save_record(group, identities | dict.fromkeys([*arriving, *leaving], ""))
             # The folder of the results without a group also holds those of the groups, and so has to stay.
             _exchange(folder, arriving, leaving, in_place=not group)
@@ -123,9 +122,7 @@ class SentFolders:
     def removable(self, group: str) -> list[Path]:
         """Return the paths within a folder of all that `build` could withdraw from it."""
         folder = layout.delivery_folder(self.results, group)
-        return (
-            sorted(self._own_entries(folder, self._recorded(group), ())) if os.access(folder, os.W_OK) else []
-        )
+        return sorted(self._own_entries(folder, self._recorded(group), ()))
 
     def _recorded(self, group: str) -> dict[Path, str]:
         return {Path(name): text for name, text in self._saved.get("folders", {}).get(group, {}).items()}

@@ -5,7 +5,6 @@ Before a run starts, the result and the receipt of each job that it will repeat 
 and are deleted once no finished work rests on them. What users have added to a store stays in the store.
 """
 
-import json
 import os
 from collections.abc import Iterator
 from functools import cached_property, partial
@@ -46,6 +45,11 @@ class EarlierResult:
         """Its receipt; None if nothing is kept."""
         return read_receipt(self._folder / "receipt.json")
 
+    @cached_property
+    def _existed(self) -> dict[Path, bool]:
+        """Whether each of its paths existed; empty if that record is damaged."""
+        return {self._run / name: value for name, value in json_or_empty(self._folder / PATHS_FILE).items()}
+
     def copy_of(self, path: Path) -> Path:
         """Return where a file or a folder of the result is kept."""
         return self._folder / "files" / path.relative_to(self._run)
@@ -68,17 +72,17 @@ class EarlierResult:
 
     def is_in_place(self) -> bool:
         """Return whether the job has not yet replaced any file of it. A store records that itself."""
-        existed = json_or_empty(self._folder / PATHS_FILE)
-        pairs = ((self.copy_of(self._run / name), self._run / name) for name in existed)
-        return all(is_copy(copy, file) for copy, file in pairs if copy.is_file() or file.is_file())
+        copies = {file: self.copy_of(file) for file in self._existed}
+        files = (file for file in copies if file.is_file() or copies[file].is_file())
+        return bool(copies) and all(is_copy(copies[file], file) for file in files)
 
     def put_back(self) -> None:
         """Make it the job's result again; raise an error if it is not intact, or if labels would not fit."""
-        existed = json.loads((self._folder / PATHS_FILE).read_bytes())
-        paths = [self._run / name for name in existed]
-        for name, was_present in existed.items():
-            if was_present:
-                _require_intact(self.copy_of(self._run / name))
+        paths = self._existed
+        if not paths:
+            raise StoreError(f"{self._folder / PATHS_FILE} is damaged")
+        for path in filter(paths.get, paths):
+            _require_intact(self.copy_of(path))
         for file in filter(is_hdf5, paths):  # labels in it would be set aside with it
             require_replaceable(file, Replacement(grid=NO_GRID))
         for path in paths:

@@ -16,7 +16,6 @@ from emdiffuse.project.jobs.job_list import JobList
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.runtime.files.replacing import Replacement
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import file_or_backup, metadata_file, read_provenance, read_raw_metadata
@@ -40,16 +39,6 @@ class StoreDependencies:
         self._jobs = jobs
         self._makers = {file.parent: job for job in self._jobs.values() for file in _stores_of(job)}
         self._obstacles: dict[Path, str | None] = {}
-
-    def future_replacement(self, store: Path) -> Replacement:
-        """Return the argument with which `require_replaceable` checks that a store may be deleted.
-
-        It stands for the store that a later run would write instead. If there is an obstacle to that, its
-        `loss` is the error to raise.
-        """
-        obstacle = self.obstacle(store)
-        loss = StoreError(f"{store}: {irreplaceable_message(obstacle)}", store) if obstacle else None
-        return Replacement(is_folder=True, loss=loss)
 
     def obstacle(self, store: Path) -> str | None:
         """Return why a store could not be made again, or None if it could.

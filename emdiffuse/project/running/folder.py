@@ -1,7 +1,8 @@
-"""Enter the folder of a run, and protect it against a second run, and against ``--delete-all-output``."""
+"""Enter the folder of a run, protect it against a second run and ``--delete-all-output``, and clear logs."""
 
 import os
-from collections.abc import Iterator
+import re
+from collections.abc import Collection, Iterator
 from contextlib import chdir, contextmanager
 from functools import cache
 from pathlib import Path
@@ -12,11 +13,16 @@ from emdiffuse.project.running.status.jobs import JobRecord
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.additions import added_attributes
 from emdiffuse.runtime.files.locks import lock
+from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.files.permissions import copy_file
 from emdiffuse.runtime.system import lock_descriptor
 from emdiffuse.stores.provenance import backup_path
 
 RUN_LOCK_FILE = Path(".snakemake/emdiffuse.lock")
+SHARED_LOGS = ("short_jobs/*", "report.log", "partial_report.log", ".*report.log.*")
+"""The files in the folder ``logs`` that concern several datasets."""
+RUN_RECORDS = ("log/*", "slurm_logs/**", "emdiffuse/run-*/**", "emdiffuse/snapshots/*", "emdiffuse/*.json")
+"""What past runs have left in the folder ``.snakemake``, and no later one needs."""
 
 
 @contextmanager
@@ -60,6 +66,20 @@ def is_running(folder: Path) -> bool:
     except OSError as error:
         return isinstance(error, BlockingIOError)
     return False
+
+
+def remove_from_logs(names: Collection[str], run: Path) -> None:
+    """Remove the shared logs and the records of past runs that mention some datasets."""
+    mention = re.compile(rf"(?<![^\W_])({'|'.join(map(re.escape, names))})(?![^\W_])")
+    paths = [path for pattern in SHARED_LOGS for path in (run / "logs").glob(pattern)]
+    paths += [path for pattern in RUN_RECORDS for path in Path(".snakemake").glob(pattern)]
+    for path in paths:
+        content = path.read_text(encoding="utf-8", errors="replace") if path.is_file() else ""
+        if mention.search(f"{path.name} {content}"):
+            remove(path)
+    record = JobRecord(run)
+    if any(mention.search(job.name) for job in record.read()):
+        record.begin(record.origin()[0])
 
 
 def back_up_records(run: Path) -> None:

@@ -19,16 +19,15 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.models.backups import backup_folder, discard_training
 from emdiffuse.project.faults import known_fault
 from emdiffuse.project.jobs.job_list import JobList
-from emdiffuse.project.jobs.obstacles import StoreDependencies
+from emdiffuse.project.jobs.obstacles import StoreDependencies, irreplaceable_message
 from emdiffuse.project.jobs.orders import keep_foreign_outputs
 from emdiffuse.project.rules import PARENT_RULES
 from emdiffuse.project.running.status.jobs import ScheduledJob, plan_path, with_dependents
 from emdiffuse.restoration.plans.plan import read_plan
 from emdiffuse.restoration.running.written import discard_chunks
-from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.errors import EmdiffuseError, StoreError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.permissions import remember_permissions
-from emdiffuse.runtime.files.replacing import require_replaceable
 from emdiffuse.stores.provenance import discard_provenance, file_or_backup
 
 ALWAYS_RECOMPUTED = ("import_weights", "decide", "plan", "export_result", "report")
@@ -87,9 +86,8 @@ def require_remakable(forced: list[ScheduledJob], jobs: JobList) -> None:
             output = Path(job.outputs[0]).parent
         else:
             continue
-        if remaking.obstacle(output):
-            # The replacement carries the error about the lost inputs, which `require_replaceable` raises.
-            require_replaceable(output, remaking.future_replacement(output))
+        if obstacle := remaking.obstacle(output):
+            raise StoreError(f"{output}: {irreplaceable_message(obstacle)}", output)
 
 
 def _replans_faulty_result(job: ScheduledJob, results: Path) -> bool:

@@ -18,8 +18,10 @@ from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.project.exports import export_result
 from emdiffuse.project.notices import startup_notices
+from emdiffuse.project.running.configuration import ConfigOrigin
 from emdiffuse.project.running.data.cleaning import StoreCleaner, format_cleaning_plan
 from emdiffuse.project.running.data.unlisted import ClosedOrders
+from emdiffuse.project.running.status.jobs import JobRecord, ScheduledJob
 from emdiffuse.runtime import system
 from emdiffuse.runtime.files import leftovers
 from emdiffuse.writers.export import export_volume
@@ -386,10 +388,15 @@ def test_columns_are_named_until_they_are_published():
     assert not list(startup_notices(config, RESULTS))
 
 
-def cleaner_of(config):
-    cleaner = StoreCleaner(config, Path())
-    cleaner.withdraw_exports()
-    return cleaner
+def cleaner_of(config, orders=False):
+    return StoreCleaner(config, Path(), orders)
+
+
+def clean(config, orders=False):
+    """Delete all that is offered; return these paths, and the notices."""
+    cleaner = cleaner_of(config, orders)
+    offered = [store.path for store in cleaner.stores() if not store.kept]
+    return offered, "".join(cleaner.delete(offered))
 
 
 def test_cleaning_offers_a_removed_order_and_frees_its_name():
@@ -416,31 +423,54 @@ def test_closing_an_order_leaves_nothing_but_the_files_of_the_user(has_raw_data)
     export_volume(RESTORED, own[2], bits=8)
     if not has_raw_data:
         shutil.rmtree("stack")
-    assert not cleaner_of(in_group("meier")).closed_orders()
-    cleaner = cleaner_of(without_the_specimen())
-    stores = cleaner.closed_orders()
+    assert not cleaner_of(in_group("meier"), orders=True).stores()
+    stores = cleaner_of(without_the_specimen(), orders=True).stores()
     assert ("last copies" in format_cleaning_plan(stores)) != has_raw_data
-    cleaner.close_orders([store.path for store in stores if not store.kept])
+    clean(without_the_specimen(), orders=True)
     left = {name for name in contents(RESULTS) if "import_weights" not in name and name != ".delivered.json"}
     assert left == {file.relative_to(RESULTS).as_posix() for file in own}
 
 
-@pytest.mark.parametrize("listing", [StoreCleaner.stores, StoreCleaner.closed_orders])
+@pytest.mark.parametrize("orders", [False, True])
 @pytest.mark.parametrize(("group", "format"), [("meier", "tiff"), (None, "ome-zarr")])
-def test_dry_run_lists_all_that_is_deleted(listing, group, format):
+def test_cleaning_changes_nothing_until_it_deletes_what_it_has_listed(orders, group, format):
     hand_over(in_group(group, format))
-    export_volume(RESTORED, layout.delivery_folder(RESULTS, group) / "a-m-small.tif", bits=8)
+    folder = layout.delivery_folder(RESULTS, group)
+    export_volume(RESTORED, own := folder / "a-m-small.tif", bits=8)
     before = contents(RESULTS)
-    dry_run = StoreCleaner(without_the_specimen(), Path(), is_dry_run=True)
-    dry_run.withdraw_exports()
-    foreseen = format_cleaning_plan(listing(dry_run))
+    cleaner_of(without_the_specimen(), orders).stores()
     assert contents(RESULTS) == before
-    stores = listing(cleaner_of(without_the_specimen()))
-    real = format_cleaning_plan(stores)
-    assert all(str(store.path) in real for store in stores)
-    assert foreseen.count("\n") == real.count("\n")
-    assert foreseen.splitlines()[-1] == real.splitlines()[-1]
-    assert str(layout.delivery_folder(RESULTS, group) / "a-m") in foreseen
+    offered, _ = clean(without_the_specimen(), orders)
+    assert layout.exported_path(RESULTS, "a-m", format, group) in offered
+    assert not any(map(Path.exists, offered)) and list(folder.iterdir()) == [own]
+    assert contents(WITHDRAWN).keys() == (set() if orders else {"a-m.html", "measured-a.csv"})
+
+
+@pytest.mark.parametrize("orders", [False, True])
+def test_cleaning_says_that_a_protected_folder_stays(orders, monkeypatch):
+    hand_over(in_group("meier"))
+    access = os.access
+    monkeypatch.setattr(os, "access", lambda path, *mode: Path(path).name != "meier" and access(path, *mode))
+    plan = format_cleaning_plan(cleaner_of(without_the_specimen(), orders).stores())
+    assert "a-m.tif: its folder is write-protected" in plan
+    clean(without_the_specimen(), orders)
+    assert contents(EXPORTED / "meier").keys() == FILES and not RESTORED.exists()
+
+
+def test_closing_an_order_removes_the_shared_logs_that_name_it():
+    deliver(in_group("meier"))
+    naming = ["logs/short_jobs/1.log", ".snakemake/log/1.log", ".snakemake/slurm_logs/rule_plan/a_m/7.log"]
+    logs = dict.fromkeys([*naming, "logs/my_rule.log"], "reading a/m") | {"logs/short_jobs/2.log": "ab/m"}
+    for name, text in logs.items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text, encoding="utf-8")
+    record = JobRecord(Path())
+    record.begin(origin := ConfigOrigin(["a.yaml"], {"check": False}))
+    record.add([ScheduledJob("acquire", {"dataset": "a"}, [], "logs/acquire/a.log")])
+    clean(without_the_specimen(), orders=True)
+    assert [name for name in logs if not Path(name).exists()] == naming
+    assert not list(Path(".snakemake").rglob("a_m"))
+    assert not record.read() and record.origin()[0] == origin
 
 
 def test_closing_finds_the_images_that_have_left_a_listed_folder():
@@ -452,17 +482,20 @@ def test_closing_finds_the_images_that_have_left_a_listed_folder():
     shutil.rmtree(RESTORED.parents[1])
     shutil.rmtree(ACQUIRED)
     config = config.but(datasets={"a#new": config.datasets["a"].but(part_of="a")})
-    assert set(files) & set(ClosedOrders(config, RESULTS).data()) == {files[0]}
+    assert set(files) & set(ClosedOrders(config, RESULTS).data({})) == {files[0]}
 
 
-def test_closing_a_folder_of_unlike_images_forgets_its_group():
+@pytest.mark.parametrize("is_one_kept", [False, True])
+def test_closing_a_folder_of_unlike_images_forgets_its_group_with_the_last_image(is_one_kept):
     deliver(in_group("meier"))
     config = without_the_specimen()
-    RESTORED.parents[1].rename(RESULTS / "restored/a#image")
+    RESTORED.parents[1].copy(RESULTS / "restored/a#first")
+    if is_one_kept:
+        direct_project.add_labels()
+    RESTORED.parents[1].rename(RESULTS / "restored/a#second")
     shutil.rmtree(ACQUIRED)
-    cleaner = StoreCleaner(config, Path())
-    cleaner.close_orders([store.path for store in cleaner.closed_orders()])
-    assert not layout.recipient(RESULTS, "a").exists()
+    clean(config, orders=True)
+    assert layout.recipient(RESULTS, "a").exists() == is_one_kept
 
 
 def test_cleaning_publishes_nothing_for_other_orders():
@@ -470,8 +503,8 @@ def test_cleaning_publishes_nothing_for_other_orders():
     config = in_group("rossi", notes={"invoice": "unpaid"})
     (item,) = config.restorations
     config = config.but(datasets={"b": config.datasets["a"]}, restorations=(item.but(dataset="b"),))
-    lines = StoreCleaner(config.but(written=None, requests={}), Path()).withdraw_exports()
-    assert not contents(EXPORTED) and "moved to" in "".join(lines)
+    _, notices = clean(config.but(written=None, requests={}))
+    assert not contents(EXPORTED) and "moved to" in notices
     assert "'invoice'" in "".join(startup_notices(config, RESULTS))
 
 
@@ -479,11 +512,9 @@ def test_cleaning_keeps_what_users_have_added_or_could_not_make_again():
     export = deliver(in_group("meier"))
     direct_project.add_labels()
     retouch(export.path)
-    kept = {store.path for store in cleaner_of(without_the_specimen()).stores() if store.kept}
-    assert {RESTORED, WITHDRAWN / "a-m.tif"} <= kept and ACQUIRED not in kept
-    assert {RESTORED, WITHDRAWN / "a-m.tif"} <= {
-        store.path for store in cleaner_of(without_the_specimen()).closed_orders() if store.kept
-    }
+    for orders in (False, True):
+        kept = {store.path for store in cleaner_of(without_the_specimen(), orders).stores() if store.kept}
+        assert {RESTORED, export.path} <= kept and ACQUIRED not in kept
     direct_project.file_of(4).unlink()
     stores = cleaner_of(without_the_specimen()).stores()
     assert all(store.kept for store in stores) and "kB are no longer in" in format_cleaning_plan(stores)
@@ -494,8 +525,8 @@ def test_cleaning_keeps_a_store_whose_metadata_are_damaged():
     metadata = RESTORED / "zarr.json"
     metadata.unlink()  # its backup may be a hard link
     metadata.write_text('{"attributes": {"my notes": ')
-    cleaner = cleaner_of(without_the_specimen())
-    for stores in (cleaner.stores(), cleaner.closed_orders()):
+    for orders in (False, True):
+        stores = cleaner_of(without_the_specimen(), orders).stores()
         assert RESTORED in {store.path for store in stores if store.kept}
 
 
@@ -514,6 +545,14 @@ def test_cleaning_keeps_the_export_of_an_earlier_scan():
     deliver(in_group("meier"))
     kept = [store.path for store in cleaner_of(without_the_specimen()).stores() if store.kept]
     assert WITHDRAWN / earlier.name in kept and all("-earlier-" in path.name for path in kept)
+
+
+def test_cleaning_a_variant_of_an_earlier_release_leaves_the_measured_slices_of_the_other():
+    deliver_as_an_earlier_release("meier")
+    RESTORED.parent.copy(RESULTS / "restored/a/old")
+    offered, _ = clean(in_group("meier"))
+    assert layout.restored_store(RESULTS, "a", "old") in offered
+    assert (EXPORTED / "meier/measured-a.tif").exists()
 
 
 def test_cleaning_offers_the_exports_in_an_earlier_format():

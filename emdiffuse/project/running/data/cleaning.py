@@ -6,6 +6,7 @@ users have added nothing to it. The results that the configuration no longer lis
 conditions, with their exports. The `remains` of changes go once no unfinished work needs them.
 """
 
+import os
 import uuid
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -27,7 +28,6 @@ from emdiffuse.project.completion import Project
 from emdiffuse.project.delivery import hand_over
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.jobs.listing import list_jobs
-from emdiffuse.project.jobs.obstacles import StoreDependencies
 from emdiffuse.project.notices import column_notices
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.data.remains import remains_of_changes
@@ -36,19 +36,17 @@ from emdiffuse.project.running.data.unlisted import (
     ClosedOrders,
     raw_data_loss,
     shows_other_data,
-    spared_groups,
     still_delivered,
     unlisted_exports,
     unlisted_results,
 )
 from emdiffuse.restoration.plans.plan import WORK_PREFIX
-from emdiffuse.runtime.errors import OutputError, StoreError
+from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files import hdf5_additions
-from emdiffuse.runtime.files.additions import NO_GRID, added_attributes
+from emdiffuse.runtime.files.additions import added_attributes
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.files.records import is_damaged
-from emdiffuse.runtime.files.replacing import require_replaceable
 from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.progress import progress
 
@@ -75,136 +73,117 @@ class IntermediateStore:
 
 
 class StoreCleaner:
-    """Finds and deletes the intermediate stores of the run in a `folder`.
+    """Finds and deletes the intermediate stores of the run in a `folder`, or else its closed `orders`."""
 
-    A dry run withdraws no exports, and so finds them in the folders of the groups.
-    """
-
-    def __init__(self, config: Project, folder: Path, is_dry_run: bool = False) -> None:
+    def __init__(self, config: Project, folder: Path, orders: bool = False) -> None:
         self.folder = folder
-        self._is_dry_run = is_dry_run
+        self._closes_orders = orders
         self.results = folder / layout.RESULTS
         self._judge = Judge(list_jobs(config, folder))
         self.config = config = with_decisions(config, self.results)
         self._finished = [item for item in config.restorations if self._is_finished(item)]
+        self._delivered = still_delivered(config, self.results)
 
     def stores(self) -> list[IntermediateStore]:
-        """Return all intermediate stores and unlisted results, and the remains of an interrupted cleaning."""
+        """Return all that may be deleted, and the reasons to keep some of it."""
+        found = self._closed() if self._closes_orders else self._unneeded()
+        return [replace(store, kept=self._protection(store.path) or store.kept) for store in found]
+
+    def delete(self, paths: Sequence[Path]) -> list[str]:
+        """Delete some `stores`, and the records of the datasets that then have none; return notices."""
+        if not self._closes_orders:
+            self._save_for_reports()
+        # Check again, as files may have changed while the user was asked for confirmation.
+        reasons = {store.path: store.kept for store in self.stores()}
+        for path in paths:
+            if reason := reasons.get(path, "it is gone"):
+                raise StoreError(f"nothing was deleted, because of a change to {path}: {reason}", path)
+
+        orders = ClosedOrders(self.config, self.results)
+        notices = self._rebuild_folders(self._delivered.keys() & paths)
+        others = [path for path in paths if path not in self._delivered]
+        for path in progress(others, len(others), "deleting", "store"):
+            remove(path.rename(path.with_name(f"{TRASH_PREFIX}{uuid.uuid4().hex}")))
+        orders.forget()
+        return notices
+
+    def _protection(self, path: Path) -> str | None:
+        """Return why the user's settings forbid deleting a path."""
+        if path.resolve() in self._named_inputs:
+            return "the configuration names it as raw data or as a mask"
+        folder = layout.delivery_folder(self.results, self._delivered.get(path))
+        is_protected = path in self._delivered and not os.access(folder, os.W_OK)
+        return "its folder is write-protected" if is_protected else None
+
+    def _unneeded(self) -> Iterator[IntermediateStore]:
+        """Yield the intermediate stores, what is unlisted, and the remains of changes and of a cleaning."""
         reasons = dict(self._reasons_to_keep())
-        named = self._named_inputs
         remaking = store_dependencies(self.config, self.folder)
-        stores = []
+        unlisted = []
         for path in self._existing_stores():
             if path.name.startswith(TRASH_PREFIX):
-                reason = None
+                yield IntermediateStore(path)
             elif path not in reasons:
-                continue
-            elif path.resolve() in named:
-                reason = "the configuration names it as raw data or as a mask"
+                unlisted.append(path)
             elif obstacle := remaking.obstacle(path):
-                reason = f"{obstacle}, so it could not be made again"
+                yield IntermediateStore(path, f"{obstacle}, so it could not be made again")
             else:
-                reason = reasons[path] or _irreplaceable_content(path)
-            stores.append(IntermediateStore(path, reason))
-        remains = (IntermediateStore(path, reason, "remains") for path, reason in self._remains.items())
-        return [*stores, *self._unlisted(), *remains]
+                yield IntermediateStore(path, reasons[path] or _irreplaceable_content(path))
+        yield from self._unlisted(unlisted)
+        for path, reason in remains_of_changes(self._judge):
+            yield IntermediateStore(path, reason, "remains")
 
-    @cached_property
-    def _remains(self) -> dict[Path, str | None]:
-        return dict(remains_of_changes(self._judge))
-
-    @cached_property
-    def _delivered(self) -> dict[Path, Path]:
-        is_due = self._is_dry_run and unlisted_results(self.config, self.results)
-        return still_delivered(self.config, self.results) if is_due else {}
-
-    @cached_property
-    def _named_inputs(self) -> set[Path]:
-        return set(self._configured_inputs())
-
-    def _unlisted(self) -> Iterator[IntermediateStore]:
-        """Yield the stores and the exports that belong to no entry of the configuration."""
-        listed = dict(self._reasons_to_keep())
-        stores = [path for path in self._existing_stores() if path not in listed]
+    def _unlisted(self, stores: Sequence[Path]) -> Iterator[IntermediateStore]:
+        """Yield the results and the exports that the configuration lacks, and some such `stores`."""
         unlisted = unlisted_results(self.config, self.results)
         origins: dict[Path, Path] = {}  # the store that records the raw files of each path
         for store in sorted(self.results.glob(layout.restored_store(Path(), "*", "*").as_posix())):
-            own = [store] if store in unlisted else []
-            origins |= dict.fromkeys([*own, *unlisted_exports(store, self.config, self._delivered)], store)
-        origins |= {store: store for store in stores if not store.name.startswith(TRASH_PREFIX)}
+            own, delivered = ([store], self._delivered) if store in unlisted else ([], {})
+            origins |= dict.fromkeys([*own, *unlisted_exports(store, self.config, delivered)], store)
+        origins |= {store: store for store in stores}
         losses = {store: raw_data_loss(store, self.results) for store in set(origins.values())}
 
         for path, store in origins.items():
-            reason: str | None
-            if path.resolve() in self._named_inputs:
-                reason = "the configuration names it as raw data or as a mask"
-            elif loss := losses[store]:
-                reason = f"{loss}, so it could not be made again"
-            else:
-                reason = _irreplaceable_content(path)
+            loss = losses[store]
+            reason = f"{loss}, so it could not be made again" if loss else _irreplaceable_content(path)
             if not reason and path != store and shows_other_data(path, store):
                 reason = "it may be all that is left of earlier raw files"
             yield IntermediateStore(path, reason, "unlisted")
 
-    def delete(self, stores: Sequence[Path]) -> None:
-        """Delete stores, after saving what later reports and runs need of them."""
+    def _closed(self) -> Iterator[IntermediateStore]:
+        """Yield all data of the datasets that are no longer listed, even if their raw files are gone."""
+        orders = ClosedOrders(self.config, self.results)
+        for path in orders.data(self._delivered):
+            reason = None if _is_record(path) else _irreplaceable_content(path)
+            parts = path.relative_to(self.results).parts
+            is_export = parts[0] in ("exported", "withdrawn") or parts[3:4] == ("exported",)
+            if path.is_file() and not is_export and Manifest(path).kind in ("export", "result"):
+                reason = "it was made by another command"
+            is_store = path.name.endswith(".ome.zarr") and not is_export
+            is_last = is_store and raw_data_loss(path, self.results)
+            yield IntermediateStore(path, reason, "last" if is_last else "closed")
+
+    def _save_for_reports(self) -> None:
+        """Save the metadata, the excerpts and the overview images (portraits) of the stores.
+
+        Writing a report saves them, but earlier versions did not, and a run may have written no report.
+        """
         copy_store_metadata(self.config, self.results)
-        # A report needs excerpts and overview images (portraits) of the stores. Writing a report saves
-        # them, but earlier versions did not, and a run may have written no report.
-        without_excerpt = [
-            item for item in self._finished if not has_excerpt(self.config, item, self.results)
-        ]
-        keep_excerpts(self.config, without_excerpt, self.results)
+        lacking = [item for item in self._finished if not has_excerpt(self.config, item, self.results)]
+        keep_excerpts(self.config, lacking, self.results)
         for name in stack_datasets(self.config.but(restorations=tuple(self._finished))):
             load_or_make_portrait(self.results, name)
 
-        # Check again, as files may have changed while the user was asked for confirmation.
-        remaking = store_dependencies(self.config, self.folder)
-        unlisted = {store.path: store.kept for store in self._unlisted()}
-        for store in stores:
-            if reason := unlisted.get(store):
-                raise StoreError(f"nothing was deleted, because of a change to {store}: {reason}", store)
-            if not (store in unlisted or store in self._remains or store.name.startswith(TRASH_PREFIX)):
-                _require_deletable(store, remaking)
-        self._remove(stores)
-
-    def withdraw_exports(self) -> list[str]:
-        """Build those folders afresh that hold unlisted results, as a run would; return lines on that."""
-        if self._is_dry_run or not unlisted_results(self.config, self.results):
+    def _rebuild_folders(self, discarded: set[Path]) -> list[str]:
+        """Build the folders of closed groups, and those that lose files, as a run would; return notices."""
+        config = self.config
+        if not (discarded or unlisted_results(config, self.results)):
             return []
-        is_spared = spared_groups(self.config, self.results)
-        notices = [] if all(is_spared.values()) else list(column_notices(self.config, self.results))
-        lines, errors = hand_over(self._judge, spared={group for group in is_spared if is_spared[group]})
+        listed = {config.datasets[item.dataset].group or "" for item in config.exported_restorations}
+        spared = listed - {self._delivered[file] for file in discarded}
+        notices = list(column_notices(config, self.results)) if spared != listed else []
+        lines, errors = hand_over(self._judge, spared=spared, discarded=discarded)
         return [*notices, *lines, *errors]
-
-    def closed_orders(self) -> list[IntermediateStore]:
-        """Return all data of the datasets that are no longer listed, even if their raw files are gone."""
-        orders = ClosedOrders(self.config, self.results)
-        stores = []
-        for path in (*orders.data(), *orders.among(self._delivered)):
-            is_store = path.is_dir() and path.parent.name != "exported" and "withdrawn" not in path.parts
-            is_store &= path not in self._delivered
-            is_last = is_store and path.name.endswith(".ome.zarr") and raw_data_loss(path, self.results)
-            reason = None if _is_record(path) else _irreplaceable_content(path)
-            is_export = {"exported", "withdrawn"} & set(path.relative_to(self.results).parts)
-            if path.is_file() and not is_export and Manifest(path).kind in ("export", "result"):
-                reason = "it was made by another command"
-            if path.resolve() in self._named_inputs:
-                reason = "the configuration names it as raw data or as a mask"
-            stores.append(IntermediateStore(path, reason, "last" if is_last else "closed"))
-        return stores
-
-    def close_orders(self, paths: Sequence[Path]) -> None:
-        """Delete some of the `closed_orders`, unless they have changed while the user was asked."""
-        deletable = {store.path for store in self.closed_orders() if not store.kept}
-        self._remove([path for path in paths if path in deletable])
-
-    def _remove(self, paths: Sequence[Path]) -> None:
-        """Delete some paths, and the records of the datasets that then have no store, to free their names."""
-        orders = ClosedOrders(self.config, self.results)
-        for path in progress(paths, len(paths), "deleting", "store"):
-            remove(path.rename(path.with_name(f"{TRASH_PREFIX}{uuid.uuid4().hex}")))
-        orders.forget()
 
     def _existing_stores(self) -> list[Path]:
         acquired = layout.acquired_store(self.results, "*").parent
@@ -265,27 +244,16 @@ class StoreCleaner:
     def _are_current(self, names: Iterable[str]) -> bool:
         return not self._judge.due(name for name in names if name in self._judge.jobs)
 
-    def _configured_inputs(self) -> Iterator[Path]:
-        """Yield the raw data and masks of the configuration, and all folders that contain them."""
+    @cached_property
+    def _named_inputs(self) -> set[Path]:
+        """The raw data and masks of the configuration, and all folders that contain them."""
         paths = []
         for name, dataset in self.config.datasets.items():
             if not dataset.derived:
                 paths += RawInput.of(self.config, self.folder, name).paths
             masks = [mask for mask in (dataset.tissue_mask, dataset.damage_mask) if mask]
             paths += [Path(parse_source(mask).path) for mask in masks]
-        for path in paths:
-            resolved = path.resolve()
-            yield resolved
-            yield from resolved.parents
-
-
-def _require_deletable(store: Path, remaking: StoreDependencies) -> None:
-    try:
-        # The store is only deleted, so there is no new voxel grid on which a user's additions could be kept.
-        deletion = replace(remaking.future_replacement(store), grid=NO_GRID)
-        require_replaceable(store, deletion)
-    except (StoreError, OutputError) as error:
-        raise StoreError(f"nothing was deleted, because of a change meanwhile: {error}", store) from None
+        return {named for path in map(Path.resolve, paths) for named in (path, *path.parents)}
 
 
 def _is_record(path: Path) -> bool:

@@ -10,7 +10,7 @@ from every_rule import configured, judge
 from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.project.exports import export_result
-from emdiffuse.project.jobs.earlier import EarlierResult, kept_folders
+from emdiffuse.project.jobs.earlier import PATHS_FILE, EarlierResult, kept_folders
 from emdiffuse.project.jobs.receipts import read_receipt, receipt_file
 from emdiffuse.project.running.data.cleaning import StoreCleaner
 from emdiffuse.runtime.errors import OutputError, StoreError
@@ -104,3 +104,16 @@ def test_file_that_a_stopped_job_has_replaced_is_put_back():
     figure.unlink()
     figure.write_bytes(b"of the change")
     assert [result.job.id for result in judge().undone()] == ["register/a"]
+
+
+@pytest.mark.parametrize("damage", ["", "{}", "[]"])
+def test_damaged_list_of_kept_paths_lets_nothing_be_deleted(damage):
+    figure = layout.alignment_quality(RESULTS, "a").with_suffix(".png")
+    keep("register/a")
+    figure.unlink()
+    figure.write_bytes(b"of the change")
+    (kept_folders(RESULTS)["register/a"] / PATHS_FILE).write_text(damage)
+    assert not offered({})
+    (earlier,) = judge().undone()
+    with pytest.raises(StoreError, match="damaged"):
+        earlier.put_back()

@@ -186,10 +186,9 @@ def test_alignment_without_saved_transforms_cannot_be_repeated_exactly(store, me
 def test_store_can_be_made_from_a_finished_one_whose_raw_data_have_changed(monkeypatch):
     monkeypatch.setattr(RawInput, "difference", lambda self: "it changed")
     describe(ACQUIRED)
-    assert store_dependencies(configured(), Path(), decode=False).future_replacement(REGISTERED).loss is None
+    assert store_dependencies(configured(), Path(), decode=False).obstacle(REGISTERED) is None
     (ACQUIRED / "zarr.json").rename(ACQUIRED / ".zarr.json.kept")
-    loss = store_dependencies(configured(), Path(), decode=False).future_replacement(REGISTERED).loss
-    assert "it cannot be made again, because it changed" in str(loss)
+    assert store_dependencies(configured(), Path(), decode=False).obstacle(REGISTERED) == "it changed"
 
 
 def test_plan_counts_a_shared_file_with_its_last_link():
