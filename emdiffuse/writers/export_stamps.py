@@ -11,8 +11,8 @@ from pathlib import Path
 from emdiffuse.config import layout
 from emdiffuse.config.restorations import DEFAULT_LABEL
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.stores.provenance import digest
-from emdiffuse.writers.stamps import Stamp, parse_stamp, quick_checksums
+from emdiffuse.stores.provenance import digest, recorded_sources
+from emdiffuse.writers.stamps import Stamp, is_made_from_content, parse_stamp, quick_checksums
 
 MEASURED_LABEL = ".measured"
 """Stands for the label of a restoration in the stamp of measured slices; no name begins with a dot."""
@@ -43,6 +43,12 @@ def exported_result(results: Path, file: Path) -> Path | None:
     readings += [(f"{name}#{stem.partition('-')[2]}", label) for name, label in readings for stem in stems]
     stores = (layout.restored_store(results, *parts) for parts in readings)
     return next((store for store in stores if export_stamp(store, []).path_digest == path_digest), None)
+
+
+def is_export_of(export: Path, store: Path) -> bool:
+    """Return whether an export comes from the raw files that a store records, and not from another scan."""
+    checksums = [source.sha256 for source in recorded_sources(store)]
+    return is_made_from_content(Manifest(export).history, checksums)
 
 
 def _readings(results: Path, name: str) -> Iterator[tuple[str, str]]:

@@ -18,6 +18,7 @@ from emdiffuse.project.delivery import hand_over
 from emdiffuse.project.exports import export_result
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.jobs.listing import list_jobs
+from emdiffuse.project.jobs.obstacles import StoreDependencies
 from emdiffuse.project.running.data.cleaning import StoreCleaner
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.restoration.output.stitch import pyramid, stitch
@@ -66,6 +67,10 @@ def configured(**keys) -> Config:
 
 def raw(**keys) -> RawInput:
     return RawInput.of(configured(**keys), Path(), "a")
+
+
+def store_dependencies(config: Config, **options) -> StoreDependencies:
+    return StoreDependencies(list_jobs(complete_config(config), Path()), **options)
 
 
 def convert(**keys) -> None:

@@ -84,5 +84,5 @@ def test_clean_keeps_what_is_needed_or_cannot_be_made_again(project):
     existing = stores(project)
     listing = clean(project, "--yes")
     assert existing - stores(project) == {"registered/mon volume.ome.zarr"}
-    for reason in ("its raw data are missing", "did not write labels", "-5deg/gap v1.2 is not finished"):
+    for reason in ("its raw data are missing", "holds labels", "-5deg/gap v1.2 is not finished"):
         assert reason in listing

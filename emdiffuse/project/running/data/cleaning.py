@@ -28,27 +28,25 @@ from emdiffuse.project.completion import Project
 from emdiffuse.project.delivery import hand_over
 from emdiffuse.project.jobs.judging import Judge
 from emdiffuse.project.jobs.listing import list_jobs
+from emdiffuse.project.jobs.obstacles import StoreDependencies
 from emdiffuse.project.notices import column_notices
-from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.data.remains import remains_of_changes
-from emdiffuse.project.running.data.remaking import store_dependencies
 from emdiffuse.project.running.data.unlisted import (
     ClosedOrders,
     raw_data_loss,
-    shows_other_data,
     still_delivered,
     unlisted_exports,
     unlisted_results,
 )
 from emdiffuse.restoration.plans.plan import WORK_PREFIX
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files import hdf5_additions
-from emdiffuse.runtime.files.additions import added_attributes
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.files.records import is_damaged
+from emdiffuse.runtime.files.replacing import foreign_content
 from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.progress import progress
+from emdiffuse.writers.export_stamps import is_export_of
 
 TRASH_PREFIX = ".deleted-"
 """A store is renamed with this prefix before it is deleted, so that a partial store is never found."""
@@ -76,7 +74,6 @@ class StoreCleaner:
     """Finds and deletes the intermediate stores of the run in a `folder`, or else its closed `orders`."""
 
     def __init__(self, config: Project, folder: Path, orders: bool = False) -> None:
-        self.folder = folder
         self._closes_orders = orders
         self.results = folder / layout.RESULTS
         self._judge = Judge(list_jobs(config, folder))
@@ -118,7 +115,7 @@ class StoreCleaner:
     def _unneeded(self) -> Iterator[IntermediateStore]:
         """Yield the intermediate stores, what is unlisted, and the remains of changes and of a cleaning."""
         reasons = dict(self._reasons_to_keep())
-        remaking = store_dependencies(self.config, self.folder)
+        remaking = StoreDependencies(self._judge.jobs)
         unlisted = []
         for path in self._existing_stores():
             if path.name.startswith(TRASH_PREFIX):
@@ -146,7 +143,7 @@ class StoreCleaner:
         for path, store in origins.items():
             loss = losses[store]
             reason = f"{loss}, so it could not be made again" if loss else _irreplaceable_content(path)
-            if not reason and path != store and shows_other_data(path, store):
+            if not reason and path != store and not is_export_of(path, store):
                 reason = "it may be all that is left of earlier raw files"
             yield IntermediateStore(path, reason, "unlisted")
 
@@ -250,7 +247,7 @@ class StoreCleaner:
         paths = []
         for name, dataset in self.config.datasets.items():
             if not dataset.derived:
-                paths += RawInput.of(self.config, self.folder, name).paths
+                paths += self._judge.jobs.raw[name].paths
             masks = [mask for mask in (dataset.tissue_mask, dataset.damage_mask) if mask]
             paths += [Path(parse_source(mask).path) for mask in masks]
         return {named for path in map(Path.resolve, paths) for named in (path, *path.parents)}
@@ -269,18 +266,10 @@ def _irreplaceable_content(store: Path) -> str | None:
         return "it is a link"
     if not Manifest(store).is_ours and (store.is_file() or any(files_below(store))):
         return "it is not marked as made by emdiffuse"
-    if Manifest(store).first_changed_file():
-        return "it was changed after emdiffuse wrote it"
-    if store.is_file():
-        has_additions = hdf5_additions.is_hdf5(store) and hdf5_additions.find_additions(store)
-        return "it holds data that emdiffuse did not write" if has_additions else None
-    if added := Manifest(store).additions:
-        return f"emdiffuse did not write {added[0].relative_to(store)}"
     if is_damaged(store / "zarr.json"):
         return "its zarr.json, which may hold your attributes, is damaged"
-    if attribute := next(iter(added_attributes(store)), None):
-        return f"emdiffuse did not write its attribute '{attribute}'"
-    return None
+    content = foreign_content(store)
+    return content and f"it {content}"
 
 
 def format_cleaning_plan(stores: Sequence[IntermediateStore]) -> str:

@@ -14,6 +14,7 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.project.completion import Project
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.stores.provenance import metadata_file
+from emdiffuse.writers.export_stamps import is_export_of
 
 CONVERSION_RULES = ("acquire", "convert")
 
@@ -87,7 +88,8 @@ class RawData:
 
     def is_source_of(self, name: str, export: Path) -> bool:
         """Return whether an export was made from the present raw data of a dataset, or from its lost ones."""
-        return not self.change(name) and self[name].has_made(export)
+        record = self[name].record
+        return record is not None and not self.change(name) and is_export_of(export, record)
 
     def is_as_converted(self, name: str, copy_of: Callable[[Path], Path]) -> bool:
         """Return whether the raw files are those of an earlier conversion, whose files are kept as copies."""

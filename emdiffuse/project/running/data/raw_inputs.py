@@ -60,7 +60,6 @@ from emdiffuse.stores.provenance import (
     recorded_sources,
 )
 from emdiffuse.writers.export_stamps import existing_exports, export_stamp
-from emdiffuse.writers.stamps import is_made_from_content
 
 if TYPE_CHECKING:
     from emdiffuse.project.completion import Project
@@ -182,11 +181,6 @@ class RawInput:
             return False
         known = [source.path for source in self._sources] + [*json_or_empty(self._receipt).get("entries", ())]
         return not any(names_file(self.location, Path(path), self._searched) for path in known)
-
-    def has_made(self, export: Path) -> bool:
-        """Return whether an export was made from the raw files of the last conversion."""
-        checksums = [source.sha256 for source in recorded_sources(self.record)] if self.record else []
-        return is_made_from_content(Manifest(export).history, checksums)
 
     def _name_of(self, file: Path) -> str:
         """Return what identifies a file: its name, or its path where names repeat, as in pairs and scans."""

@@ -1,23 +1,14 @@
-"""Ask whether the stores of a run could be made again, given its configuration or only a store's path."""
+"""Ask whether a store of a project could be made again, given only its path."""
 
 from contextlib import suppress
 from pathlib import Path
 
-from emdiffuse.config import Config, layout
-from emdiffuse.project.completion import complete_config
+from emdiffuse.config import layout
 from emdiffuse.project.jobs.listing import list_jobs
 from emdiffuse.project.jobs.obstacles import StoreDependencies, irreplaceable_message
 from emdiffuse.project.running.folder import enter_run_folder
 from emdiffuse.runtime.errors import ConfigError, LostPartsError, StoreError
 from emdiffuse.runtime.paths import make_absolute
-
-
-def store_dependencies(
-    config: Config, folder: Path, must_be_identical: bool = True, decode: bool = True
-) -> StoreDependencies:
-    """Return the stores of the run in a folder; the class explains the options."""
-    jobs = list_jobs(complete_config(config, folder=folder), folder)
-    return StoreDependencies(jobs, must_be_identical, decode)
 
 
 def obstacle_to_repair(store: Path) -> str | None:
@@ -31,7 +22,7 @@ def obstacle_to_repair(store: Path) -> str | None:
         converted = path.parents[1] / "acquired" / path.name
         if _shares_shards(path, converted):  # then the converted store has the same damage
             path = converted
-        return store_dependencies(config, run, must_be_identical=False).obstacle(path)
+        return StoreDependencies(list_jobs(config, run), must_be_identical=False).obstacle(path)
     return None
 
 

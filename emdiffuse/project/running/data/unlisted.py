@@ -20,7 +20,6 @@ from emdiffuse.stores.provenance import recorded_sources
 from emdiffuse.writers.export_record import export_of
 from emdiffuse.writers.export_stamps import MEASURED_LABEL, exported_result
 from emdiffuse.writers.sent_folders import SentFolders
-from emdiffuse.writers.stamps import is_made_from_content
 
 DATA_FOLDERS = ("acquired", "registered", "restored", "checks", "evaluation", "calibration", "slices")
 """The folders of the results that are named after datasets, and to which users may have added something."""
@@ -76,12 +75,6 @@ def raw_data_loss(store: Path, results: Path) -> str | None:
             file = first_changed_source(sources, layout.raw_receipt(results, dataset))
             return f"its raw file {file} is gone or changed" if file else None
     return "its raw data are unknown"
-
-
-def shows_other_data(export: Path, store: Path) -> bool:
-    """Return whether an export may come from other raw files than a result, such as an earlier scan."""
-    checksums = [source.sha256 for source in recorded_sources(store)]
-    return not is_made_from_content(Manifest(export).history, checksums)
 
 
 class ClosedOrders:

@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 import pytest
-from direct_project import ACQUIRED, REGISTERED
+from direct_project import ACQUIRED, REGISTERED, store_dependencies
 
 from emdiffuse.config import layout
 from emdiffuse.config.layout import RESULTS
@@ -19,7 +19,6 @@ from emdiffuse.project.running.data.cleaning import (
     format_cleaning_plan,
 )
 from emdiffuse.project.running.data.raw_inputs import RawInput
-from emdiffuse.project.running.data.remaking import store_dependencies
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.manifest import write_manifest
 
@@ -119,7 +118,7 @@ def test_store_with_files_needs_a_manifest():
     touch(store / "0/c/0")
     assert kept(configured()) == {store: "it is not marked as made by emdiffuse"}
     write_manifest(store)
-    assert kept(configured()) == {store: "emdiffuse did not write 0/c/0"}
+    assert kept(configured()) == {store: "it holds 0, which emdiffuse did not write"}
     write_manifest(store, ["0"])
     assert not kept(configured())
 
@@ -153,10 +152,10 @@ def test_loss_of_raw_data_reaches_all_that_is_made_from_them(monkeypatch):
         layout.restored_store(RESULTS, "thin", "v"),
     ]
     others = [*stores_of("ap", ""), layout.model(Path(), "v"), layout.restored_store(RESULTS, "a", "m")]
-    identical = store_dependencies(config, Path())
+    identical = store_dependencies(config)
     assert {identical.obstacle(store) for store in affected} == {"it changed"}
     assert not any(identical.obstacle(store) for store in others)
-    assert not any(store_dependencies(config, Path(), must_be_identical=False).obstacle(s) for s in affected)
+    assert not any(store_dependencies(config, must_be_identical=False).obstacle(s) for s in affected)
 
 
 def describe(store, **metadata):
@@ -178,17 +177,17 @@ def describe(store, **metadata):
 )
 def test_alignment_without_saved_transforms_cannot_be_repeated_exactly(store, metadata, is_unsaved):
     describe(store, **metadata)
-    obstacle = store_dependencies(configured(), Path()).obstacle(store)
+    obstacle = store_dependencies(configured()).obstacle(store)
     assert obstacle == (NO_TRANSFORMS_REASON if is_unsaved else None)
-    assert store_dependencies(configured(), Path(), must_be_identical=False).obstacle(store) is None
+    assert store_dependencies(configured(), must_be_identical=False).obstacle(store) is None
 
 
 def test_store_can_be_made_from_a_finished_one_whose_raw_data_have_changed(monkeypatch):
     monkeypatch.setattr(RawInput, "difference", lambda self: "it changed")
     describe(ACQUIRED)
-    assert store_dependencies(configured(), Path(), decode=False).obstacle(REGISTERED) is None
+    assert store_dependencies(configured(), decode=False).obstacle(REGISTERED) is None
     (ACQUIRED / "zarr.json").rename(ACQUIRED / ".zarr.json.kept")
-    assert store_dependencies(configured(), Path(), decode=False).obstacle(REGISTERED) == "it changed"
+    assert store_dependencies(configured(), decode=False).obstacle(REGISTERED) == "it changed"
 
 
 def test_plan_counts_a_shared_file_with_its_last_link():

@@ -28,6 +28,7 @@ from direct_project import (
     save,
     scan,
     settings,
+    store_dependencies,
 )
 from helpers import ROOT, snapshot
 from restoring import cut, flip
@@ -42,7 +43,6 @@ from emdiffuse.project.running.data.cleaning import TRASH_PREFIX, StoreCleaner
 from emdiffuse.project.running.data.keeping import RawData
 from emdiffuse.project.running.data.remaking import (
     obstacle_to_repair,
-    store_dependencies,
     with_possible_remedy,
 )
 from emdiffuse.project.running.forcing import discard_forced, require_remakable
@@ -427,8 +427,9 @@ def record(store, **facts):
 REASONS = {
     "a/m is not finished": lambda: (RESTORED / "zarr.json").unlink(),
     "it is a link": link_elsewhere,
-    "did not write notes.txt": lambda: (REGISTERED / "notes.txt").touch(),
-    "its attribute 'seen'": lambda: zarr.open_group(REGISTERED).attrs.update(seen=True),
+    "holds notes.txt": lambda: (REGISTERED / "notes.txt").touch(),
+    "holds seen": lambda: zarr.open_group(REGISTERED).attrs.update(seen=True),
+    "holds counted": lambda: zarr.open_array(REGISTERED / "0").attrs.update(counted=True),
     "03.tif is gone": lambda: (purge(3), shutil.rmtree(ACQUIRED)),
     "04.tif is gone": lambda: (purge(4), (ACQUIRED / SHARD).unlink()),
     "transforms of its alignment": lambda: record(REGISTERED, slices_moved={"largest": 3}),
@@ -495,7 +496,7 @@ def test_each_store_needs_all_that_it_is_made_from():
     )
 
     def obstacles():
-        return list(map(store_dependencies(Config.model_validate(values), Path()).obstacle, stores))
+        return list(map(store_dependencies(Config.model_validate(values)).obstacle, stores))
 
     assert obstacles() == [None, None, "mask.tif is gone"]
     Path("moves.json").rename("mask.tif")
@@ -564,7 +565,7 @@ def test_nothing_relies_on_a_last_copy_with_a_changed_byte():
     purge(3, 9)
     flip(ACQUIRED / SHARD)
     assert "03.tif is gone" in kept()[REGISTERED]
-    assert store_dependencies(configured(), Path(), decode=False).obstacle(REGISTERED) is None
+    assert store_dependencies(configured(), decode=False).obstacle(REGISTERED) is None
     assert obstacle_to_repair(RESTORED) is None  # since the registered store is a sound copy
     error = LostPartsError("a shard is lost", RESTORED)
     assert with_possible_remedy(error) is error
