@@ -16,7 +16,7 @@ from dataclasses import replace
 from fractions import Fraction
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -90,6 +90,18 @@ from emdiffuse.writers.footprints import require_same_tissue
 from emdiffuse.writers.from_source import display_settings
 from emdiffuse.writers.methods import earlier_methods
 from emdiffuse.writers.mrc_metadata import read_mrc_metadata
+
+
+class CanonicalSource(NamedTuple):
+    """Slices as the pipeline sees them: upright, with square pixels, and with any data bar marked.
+
+    * size: their voxel size.
+    * is_turned: whether their file stores the bottom row first.
+    """
+
+    source: Source
+    size: tuple[float, float, float]
+    is_turned: bool
 
 
 def acquire(
@@ -199,10 +211,32 @@ def convert_source(
     consecutive: bool = False,
 ) -> None:
     """Convert an opened source. For the parameters see `acquire`."""
+    source.repair = conversion.repair
+    if conversion.float32:
+        source.dtype = source.stored = np.dtype(np.float32)
+    canonical = canonical_source(
+        source, conversion.voxel_size, conversion.images, conversion.reading, conversion.override
+    )
+    _log_shape(source, conversion.images)
+    store_canonical(canonical, conversion, out, name, share, survey, workers, consecutive)
+
+
+def store_canonical(
+    canonical: CanonicalSource,
+    conversion: ConversionSettings,
+    out: Path,
+    name: str,
+    share: WorkerSlot | None = None,
+    survey: InputSurvey | None = None,
+    workers: int | None = None,
+    consecutive: bool = False,
+) -> None:
+    """Convert a source that is already canonical. For the parameters see `acquire`."""
     from emdiffuse.readers.stores import is_unavailable  # loads tensorstore
 
+    source, size, _ = canonical
     reading = conversion.reading
-    source, size, settings = _prepare(source, conversion)
+    settings = _recorded_settings(canonical, conversion)
     require_not_an_input(out, source.files)
 
     # Work in a partial store that is specific to this code, these settings and the state of the files.
@@ -258,9 +292,10 @@ def convert_source(
             store.finish()
 
 
-def convert_in_memory(source: Source, conversion: ConversionSettings, name: str) -> Volume:
-    """Return small, separate images as `convert_source` would store them, without writing anything."""
-    source, size, settings = _prepare(source, conversion)
+def convert_in_memory(canonical: CanonicalSource, conversion: ConversionSettings, name: str) -> Volume:
+    """Return small, separate images as `store_canonical` would store them, without writing anything."""
+    source, size, _ = canonical
+    settings = _recorded_settings(canonical, conversion)
     state = source_state(source)
     filtered = filtered_source(LoadedSource(source), conversion.stripes, conversion.brightness, threads=1)
     values = filtered.read(0, source.shape[0])
@@ -275,24 +310,17 @@ def convert_in_memory(source: Source, conversion: ConversionSettings, name: str)
     return Volume(Path(source.name), cast(Array, voxels), size, metadata.but(made=provenance), position)
 
 
-def _prepare(
-    source: Source, conversion: ConversionSettings
-) -> tuple[Source, tuple[float, float, float], dict[str, Any]]:
-    """Return the `canonical_source` and its voxel size, and the settings for its provenance."""
-    source.repair = conversion.repair
-    if conversion.float32:
-        source.dtype = source.stored = np.dtype(np.float32)
+def _recorded_settings(canonical: CanonicalSource, conversion: ConversionSettings) -> dict[str, Any]:
+    """Return the settings for the provenance of a conversion."""
+    source = canonical.source
     # What the reader has changed is hashed too, so that a store without these changes is not reused.
     reader_changes = {
-        "turned": not source.upright,
+        "turned": canonical.is_turned,
         "altered": source.correction_history,
         "backward": source.directions is not None and source.directions.has_backward_axis,
     }
-    source, size = canonical_source(
-        source, conversion.voxel_size, conversion.images, conversion.reading, conversion.override
-    )
-    settings = replace(conversion, voxel_size=size).settings()
-    return source, size, settings | {key: value for key, value in reader_changes.items() if value}
+    settings = replace(conversion, voxel_size=canonical.size).settings()
+    return settings | {key: value for key, value in reader_changes.items() if value}
 
 
 def _source_files(
@@ -443,20 +471,15 @@ def canonical_source(
     images: bool,
     reading: Reading,
     override: bool = False,
-    log_shape: bool = True,
-) -> tuple[Source, tuple[float, float, float]]:
-    """Return a source as the pipeline sees it (upright, with square pixels), and its voxel size.
-
-    `log_shape` says whether the shape is logged. For the other parameters and errors see `acquire`.
-    """
+) -> CanonicalSource:
+    """Return a source as the pipeline sees it. For the parameters and errors see `acquire`."""
     leaves_out_slices = reading.without and not reading.frames
     if images and (reading.damage_mask or leaves_out_slices):
         raise ConfigError(f"{source.name}: `without` and `damage_mask` are for volumes; remove them")
+    is_turned = not source.upright
     source = as_upright(source)
     if reading.data_bar == "auto":
         source.look_for_data_bar()
-    if log_shape:
-        _log_shape(source, images)
     if source.dtype != source.stored:
         logger.info("%s: %s is stored as %s, with unchanged values", source.name, source.stored, source.dtype)
     size = agreed_voxel_size(source, voxel_size, override, images, not reading.square_pixels)
@@ -470,7 +493,7 @@ def canonical_source(
             f"{source.name}: there is only one slice, but a volume needs two or more; for separate "
             "images set `images: true`"
         )
-    return source, size
+    return CanonicalSource(source, size, is_turned)
 
 
 def _log_shape(source: Source, images: bool) -> None:

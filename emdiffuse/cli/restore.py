@@ -96,6 +96,7 @@ def enhance(
     """Denoise or enlarge images, or fill in the missing slices of a volume."""
     from emdiffuse.enhance.many_files import FolderJob, assign_paths, enhance_several
     from emdiffuse.enhance.one_file import enhance as run
+    from emdiffuse.models.description import descriptions_read_once
     from emdiffuse.runtime.files.manifest import Manifest
 
     if format and not (output or out):
@@ -106,17 +107,18 @@ def enhance(
         uncertainty = None
     paths = [source, *([output] if output else []), *(more or [])]
     has_default_outputs = not (uncertainty or format)
-    # The job is either several inputs with a folder for their results, or one input and its output.
-    job = assign_paths(paths, out, settings, has_default_outputs)
-    if isinstance(job, FolderJob):
-        require_outputs(job.folder)
-        if not has_default_outputs:
-            raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
-        _log_expected_time(enhance_several(job.datasets, job.folder, settings, dry_run))
-        return
-    outputs = [job.output] if output or out else []
-    with narrowed_to(job.source, *outputs, out=None) if isinstance(job.source, str) else nullcontext():
-        forecast = run(*job, settings, uncertainty, format=format, dry_run=dry_run)
+    with descriptions_read_once():
+        # The job is either several inputs with a folder for their results, or one input and its output.
+        job = assign_paths(paths, out, settings, has_default_outputs)
+        if isinstance(job, FolderJob):
+            require_outputs(job.folder)
+            if not has_default_outputs:
+                raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
+            _log_expected_time(enhance_several(job.datasets, job.folder, settings, dry_run))
+            return
+        outputs = [job.output] if output or out else []
+        with narrowed_to(job.source, *outputs, out=None) if isinstance(job.source, str) else nullcontext():
+            forecast = run(*job, settings, uncertainty, format=format, dry_run=dry_run)
     if forecast:  # only a dry run returns one
         _log_expected_time([forecast])
     elif Manifest(job.output).methods:

@@ -1,4 +1,4 @@
-"""Plan a restoration before any work is done: to refuse it early, and to describe its result."""
+"""Plan a restoration for a dry run: to refuse what the run would refuse, and to describe its result."""
 
 import errno
 import os
@@ -37,10 +37,10 @@ class Forecast:
     def __init__(self, data: OpenedInput) -> None:
         self.data = data
         decision = data.decision
-        raw = copy(data.raw)  # the original must reach the real conversion unchanged
-        raw.damage = None
+        raw = copy(data.raw)
+        raw.damage = None  # `check_voxels` reads that of the original
         without_data_bar = data.settings.reading.but(data_bar=0)
-        source, size = canonical_source(raw, data.size, decision.images, without_data_bar, override=True)
+        source, size, _ = canonical_source(raw, data.size, decision.images, without_data_bar, override=True)
         self.volume = data.on_demand(source, size)
         self.restoration = decision.restoration(data.name)
         self.plan: Plan = RestoredVolume(self.volume, decision, self.restoration).plan

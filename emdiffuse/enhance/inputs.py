@@ -12,21 +12,21 @@ from fractions import Fraction
 from functools import cached_property
 from math import prod
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
 from emdiffuse.acquisition.acquire import (
+    CanonicalSource,
     canonical_source,
     convert_in_memory,
-    convert_source,
     filtered_source,
     sized_placement,
+    store_canonical,
 )
 from emdiffuse.acquisition.conversion.checksums import source_checksums, source_state
 from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.acquisition.conversion.provenance import ConversionSettings, selection_in_file
-from emdiffuse.acquisition.conversion.recorded_size import as_recorded
 from emdiffuse.acquisition.conversion.sideways import require_sections_along_z
 from emdiffuse.acquisition.conversion.sizes import (
     agreed_voxel_size,
@@ -49,25 +49,27 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source, source_text
 from emdiffuse.config.voxel_sizes import complete_voxel_size
-from emdiffuse.decision.decision import decide, has_useful_neighbours
+from emdiffuse.decision.decision import decide, has_useful_neighbours, is_volume
 from emdiffuse.decision.request import ascii_name
 from emdiffuse.decision.steps import Decision, Denoise, Enlarge
 from emdiffuse.decision.survey import survey_source
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import read_description
-from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import require_intensities
 from emdiffuse.readers.mirroring import require_recorded_directions
 from emdiffuse.readers.reasons import warn_once
+from emdiffuse.readers.resampled import SquarePixelSource
 from emdiffuse.readers.tissue import locate_tissue, open_tissue_mask
 from emdiffuse.registration.stacks.geometry import Doubt, doubt_about_geometry
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, WorkerSlot
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.paths import without_folders
+from emdiffuse.stores.array import Array
 from emdiffuse.stores.context import require_several_slices
+from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.provenance import Provenance, digest, stage_provenance
 from emdiffuse.stores.volume import Volume
@@ -111,8 +113,8 @@ class OpenedInput:
         self.work: Path | None = None
         self.bottom_up = False
 
-        # Open the data. They count as separate images if the model works on single images.
-        as_images = bool(description and not (is_volumetric or description.context))
+        # Open the data. They count as separate images if even a stack would not be treated as a volume.
+        as_images = bool(description) and not is_volume(settings, settings.given_model, is_stack=True)
         raw = open_input_source(given, settings, images=as_images)
         require_intensities(raw, settings.reading)
         self.raw = raw
@@ -187,25 +189,44 @@ class OpenedInput:
         max_voxels = MAX_WHOLE_SCREENING_VOXELS if self._is_local else MAX_FETCHED_VOXELS
         return self.raw.shape[0] > MAX_WHOLE_SCREENING_SLICES or prod(self.raw.shape) > max_voxels
 
-    @cached_property
+    @property
+    def geometry(self) -> Volume:
+        """The shape, voxel size and slice spacing that the converted input will have; nothing is measured."""
+        size = square_voxel_size(self.size)
+        source = self.raw if size == self.size else SquarePixelSource(self.raw, self.size)
+        images = self.decision.images
+        metadata = VolumeMetadata(
+            kind="images" if images else "volume",
+            thickness=0.0 if images else self.settings.thickness,
+            positions=self.settings.reading.slice_positions(source.shape[0], source.name),
+        )
+        return Volume(Path(source.name), cast(Array, source.voxels), size, metadata)
+
+    @property
     def source(self) -> Source:
-        """The slices, aligned if that is a step. Otherwise they are raw, and `acquire` corrects them."""
-        source = self.raw
+        """The slices, aligned if that is a step, and otherwise raw."""
+        return self.canonical.source if self.decision.alignment else self.raw
+
+    @cached_property
+    def canonical(self) -> CanonicalSource:
+        """The slices, upright and with square pixels, and aligned if that is a step."""
         reading = self.settings.reading
-        method = self.decision.alignment
-        if method is None:
-            return source
+        # The voxel size was already checked against that of the file.
+        canonical = canonical_source(self.raw, self.size, self.decision.images, reading, override=True)
+        if method := self.decision.alignment:
+            return canonical._replace(source=self._aligned(canonical, method))
+        return canonical
+
+    def _aligned(self, canonical: CanonicalSource, method: str) -> Source:
+        """Return slices that are screened for defects, and aligned."""
         from emdiffuse.acquisition.defects.screening import screen_stack  # both load OpenCV
         from emdiffuse.registration.align_stack import aligned, summarise_alignment
 
-        journal, saved = alignment_records(self.work, source, self.size, reading)
-        # Make the slices upright and their pixels square, and screen them for defective slices.
-        source, _ = canonical_source(
-            source, self.size, images=False, reading=reading, override=True, log_shape=False
-        )
+        journal, saved = alignment_records(self.work, self.raw, self.size, self.settings.reading)
+        source = canonical.source
         if not (self.lazy and is_screened_in_parts(source)):
             source = screen_stack(source, aligning=method != IF_NEEDED, journal=journal)
-        z, _, x = self.source_size
+        z, _, x = canonical.size
         stack, alignment = aligned(
             self.filtered(source),  # stripes run along the axes only until the slices are moved
             z / x,
@@ -236,11 +257,6 @@ class OpenedInput:
     @property
     def _evens_brightness(self) -> bool:
         return self.settings.brightness and not self.decision.images
-
-    @property
-    def source_size(self) -> tuple[float, float, float]:
-        """The voxel size of `source`."""
-        return square_voxel_size(self.size) if self.decision.alignment else self.size
 
     def doubt(self) -> Doubt | None:
         """Return what speaks against the geometry of a stack that is to become a volume, if anything."""
@@ -280,13 +296,10 @@ class OpenedInput:
 
     def acquire(self, volume: Path) -> None:
         """Write the data as the pipeline's first stage does."""
-        conversion = self._conversion(as_recorded(self.source_size, volume))
-        source = self.source
-        if text := self._unaltered_path:  # opened anew, as a project does
-            repair = conversion.repair and not conversion.images
-            source = open_source(text, repair, self.settings.reading, conversion.images)
         consecutive = bool(self.settings.instrument)
-        convert_source(source, conversion, volume, self.name, survey=self.survey, consecutive=consecutive)
+        store_canonical(
+            self.canonical, self._conversion, volume, self.name, survey=self.survey, consecutive=consecutive
+        )
 
     def on_demand(self, source: Source, size: tuple[float, float, float]) -> SourceVolume:
         """Return canonical slices with their voxel size as `acquire` would write them, but read on demand."""
@@ -296,23 +309,19 @@ class OpenedInput:
 
     def in_memory(self) -> Volume:
         """Return small, separate images as `acquire` would write them."""
-        return convert_in_memory(self.source, self._conversion(self.source_size), self.name)
+        return convert_in_memory(self.canonical, self._conversion, self.name)
 
     @property
-    def _unaltered_path(self) -> str | None:
-        """The path or URL of the input, unless its slices have been altered since they were read."""
-        is_unaltered = isinstance(self.given, str | Path) and not self.source.correction_history
-        return source_text(self.given) if is_unaltered else None
-
-    def _conversion(self, size: Sequence[float]) -> ConversionSettings:
+    def _conversion(self) -> ConversionSettings:
+        is_unaltered_file = isinstance(self.given, str | Path) and not self.source.correction_history
         reading = self.settings.reading
         if isinstance(reading.damage_mask, str):  # a result records these settings, but no folder
             reading = reading.but(damage_mask=without_folders(reading.damage_mask))
         return ConversionSettings(
-            within=selection_in_file(self._unaltered_path),
+            within=selection_in_file(source_text(self.given)) if is_unaltered_file else "",
             reading=reading,
-            voxel_size=size,
-            override=True,  # the voxel size was already checked against that of the file
+            voxel_size=self.size,
+            override=True,
             thickness=self.settings.thickness,
             images=self.decision.images,
             repair=self.settings.repair,
@@ -416,6 +425,14 @@ def _voxel_size(
     return (z, y, x), (bool(settings.factor or spacing), is_pixel_known)
 
 
+def _may_align(settings: Enhancement, images: bool) -> bool:
+    """Return whether a stack may get aligned, so that its slices may differ in size."""
+    if settings.align is not None:
+        return bool(settings.align)
+    may_fill_gaps = not settings.model or read_description(settings.model).fills_gaps
+    return not images and (may_fill_gaps or bool(settings.instrument))
+
+
 def open_input_source(given: Any, settings: Enhancement, images: bool) -> Source:
     """Open a path, a URL or an array as a stack of slices."""
     source = open_combined(
@@ -423,7 +440,7 @@ def open_input_source(given: Any, settings: Enhancement, images: bool) -> Source
         settings.reading,
         repair=settings.repair and not images,
         images=images,
-        canvas=not images if settings.align is None else bool(settings.align),
+        canvas=_may_align(settings, images),
     )
     if not isinstance(given, str | Path):
         source.start = settings.place or source.start

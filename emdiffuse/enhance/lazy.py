@@ -24,7 +24,6 @@ from weakref import WeakValueDictionary
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.acquire import canonical_source
 from emdiffuse.acquisition.discovery import DiscoveryOptions, find_single_source
 from emdiffuse.config import Tiling
 from emdiffuse.config.sources import source_text
@@ -37,6 +36,7 @@ from emdiffuse.enhance.inputs import OpenedInput, open_input_source, source_fing
 from emdiffuse.enhance.one_file import enhance, history_of_result
 from emdiffuse.enhance.preview import preview
 from emdiffuse.enhance.settings import Enhancement, with_model, with_settings
+from emdiffuse.models.description import descriptions_read_once
 from emdiffuse.readers.arrays import snapshot
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import as_upright
@@ -160,6 +160,7 @@ class Restored(_OpenedArray):
         self.shape = plan.shape[1:] if _is_2d(self._data.source) else plan.shape
 
     @classmethod
+    @descriptions_read_once()
     def of(cls, source: Any, model: str | Path | None = None, **overrides: Any) -> Restored:
         """Do the work of `emdiffuse.restore`, but without logging the hint to name the instrument."""
         with python_wording(), without_autocast():
@@ -226,9 +227,7 @@ class Restored(_OpenedArray):
         is_file = isinstance(self.given, str | Path)  # an array is not shared, as its values may change
         if is_file and (shared := _OPEN_RESTORATIONS.get(token)) is not None:
             return shared
-        source, size = canonical_source(
-            data.source, data.source_size, decision.images, settings.reading, override=True
-        )
+        source, size, _ = data.canonical
         restored = RestoredVolume(
             data.on_demand(data.filtered(source), size),
             decision,

@@ -34,8 +34,9 @@ from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.procedure import methods_paragraph
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.stacks import open_stack
+from emdiffuse.restoration.planning.planner import require_restorable, restored_shape
 from emdiffuse.restoration.plans.plan import Plan
-from emdiffuse.runtime.mentions import filter_messages, with_user_paths
+from emdiffuse.runtime.mentions import with_user_paths
 from emdiffuse.runtime.progress import format_duration, logger, progress
 from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.writers import require_writable, write
@@ -56,10 +57,7 @@ def open_series(source: str, paths: Mapping[str, Path], settings: Enhancement) -
 
 def keeps_slices(data: OpenedInput) -> bool:
     """Return whether the result has one slice for each file that is read, and no others."""
-    depth = data.raw.shape[0]
-    if data.decision.fills_gaps:
-        with filter_messages(lambda record: False):  # planning will give its warnings
-            depth = Forecast(data).plan.shape[0]
+    depth, _, _ = restored_shape(data.geometry, data.decision)
     file_names = set(slice_files(data.raw)) - {""}  # a slice without a file has an empty name
     return depth == len(file_names) == data.raw.shape[0]
 
@@ -90,6 +88,7 @@ def enhance_series(
     output_names = abbreviated_list(restored_paths, most=1)
     log_steps(data)
     log_hint(data, displaced=data.is_displaced)
+    require_restorable(data.geometry, data.decision, data.decision.restoration(data.name))
     if dry_run:
         require_creatable(restored_paths[0])
         with with_user_paths({}, quiet=True):

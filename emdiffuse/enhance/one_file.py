@@ -40,6 +40,8 @@ from emdiffuse.restoration.planning.planner import (
     announce_inversion,
     draft_plan,
     plan_chain,
+    require_restorable,
+    restored_shape,
     with_noise_verdicts,
 )
 from emdiffuse.restoration.planning.unfamiliar_noise import warn_if_noisy
@@ -50,7 +52,7 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import swap_in, write_json
 from emdiffuse.runtime.files.replacing import overwrite_option
 from emdiffuse.runtime.files.work_folders import resumable_work_folder, work_folder
-from emdiffuse.runtime.mentions import filter_messages, with_user_paths
+from emdiffuse.runtime.mentions import with_user_paths
 from emdiffuse.runtime.paths import local_path, without_folders
 from emdiffuse.runtime.progress import Progress, format_duration, logger
 from emdiffuse.stores.array import Array
@@ -81,8 +83,6 @@ OutputFiles = dict[str, tuple[Path, VolumeFormat]]
 INPUT_STORE = "input.ome.zarr"
 MAX_PIXELS_IN_MEMORY = 2**20
 """Pixels of a result, times the evaluations of the network, that take too few seconds to need resuming."""
-MAX_QUICK_VOXELS = 2**24
-"""Number of voxels that are converted and aligned within seconds."""
 
 
 class Result(NamedTuple):
@@ -135,17 +135,15 @@ def enhance(
             log_steps(data, _isotropic_output_path(output))
         if data.is_displaced or computed is None:  # `emdiffuse.restore` has already logged any other hint
             log_hint(data, _isotropic_output_path(output), data.is_displaced)
+        _require_feasible(data, outputs)
         if dry_run:
             return _dry_run(data, outputs)
 
         # Restore the input and write the outputs.
         has_tiles = computed and computed.cache.snapshot()
         if not has_tiles and _stays_in_memory(data, outputs):
-            restoration = _result_in_memory(data, outputs, model)
+            restoration = _result_in_memory(data, model)
         else:
-            if prod(data.raw.shape) > MAX_QUICK_VOXELS:  # refuse before the conversion what planning would
-                with filter_messages(lambda record: False):  # planning will give its warnings
-                    _require_outputs(Forecast(data).plan, outputs)
             reusable = None if is_screened_in_parts(data.raw) else computed
             restoration = stored_result(data, outputs, model, reusable)
         with restoration as result:
@@ -177,9 +175,7 @@ def _stays_in_memory(data: OpenedInput, outputs: OutputFiles) -> bool:
 
 
 @contextmanager
-def _result_in_memory(
-    data: OpenedInput, outputs: OutputFiles, model: RestorationModel | None
-) -> Iterator[Result]:
+def _result_in_memory(data: OpenedInput, model: RestorationModel | None) -> Iterator[Result]:
     """Convert, plan and restore a small image, and yield the result while routine messages are hidden."""
     from emdiffuse.restoration.running.in_memory import restore_box  # loads PyTorch
 
@@ -187,7 +183,6 @@ def _result_in_memory(
         volume = with_tissue_mask(data.in_memory(), data.settings.tissue_mask)
         draft = draft_plan(volume, data.decision, data.decision.restoration(data.name))
         plan = with_noise_verdicts(draft, volume)
-        _require_outputs(plan, outputs)
         announce_inversion(plan)
         if plan.sampler.hide_annotations:
             volume = replace(volume, annotations=plan.annotations(volume.array, volume.valid, volume.path))
@@ -212,7 +207,8 @@ def stored_result(
     output, _ = outputs["restored"]
     with resumable_work_folder(output, "restoring", _has_results) as work:
         data.work = work
-        with with_user_paths({work / INPUT_STORE: data.source.name, work: output}, quiet=True):
+        source = data.source  # any alignment runs here, where its progress is shown
+        with with_user_paths({work / INPUT_STORE: source.name, work: output}, quiet=True):
             with computing_pool(data.raw.shape):  # so that all measurements share one
                 plan = _convert_and_plan(data, work, outputs)
             _compute(plan, data.settings, model, computed)
@@ -228,7 +224,6 @@ def _dry_run(data: OpenedInput, outputs: OutputFiles) -> Forecast:
         require_creatable(path)
     with with_user_paths({}, quiet=True):
         forecast = Forecast(data)
-        _require_outputs(forecast.plan, outputs)
         forecast.check_voxels()
     for quantity, (path, _) in outputs.items():
         forecast.log_output(quantity, path)
@@ -269,20 +264,22 @@ def _convert_and_plan(data: OpenedInput, work: Path, outputs: OutputFiles) -> Pl
     volume = with_tissue_mask(open_volume(work / INPUT_STORE), data.settings.tissue_mask)
     temporary = outputs["restored"][1] is not VolumeFormat.ome_zarr
     settings = data.decision.restoration(data.name)
-    plan = plan_chain(volume, data.decision, settings, work / "plan.json", temporary=temporary)
-    _require_outputs(plan, outputs)
-    return plan
+    return plan_chain(volume, data.decision, settings, work / "plan.json", temporary=temporary)
 
 
-def _require_outputs(plan: Plan, outputs: OutputFiles) -> None:
-    """Refuse outputs that a plan does not make, or whose format cannot hold its result."""
-    if "uncertainty" in outputs and "uncertainty" not in plan.quantities:
+def _require_feasible(data: OpenedInput, outputs: OutputFiles) -> None:
+    """Refuse, before any work, steps that do not fit the input, and outputs that they cannot fill."""
+    decision = data.decision
+    geometry = data.geometry
+    require_restorable(geometry, decision, decision.restoration(data.name))
+    sampler = read_description(decision.model).resolve(decision.sampler)
+    if "uncertainty" in outputs and not sampler.has_map:
         raise ConfigError(
             "--steps: samples of a single evaluation do not differ; omit it, or set it to 2 or more with "
             "`--samples`"
         )
     for output, kind in outputs.values():
-        require_supported_shape(output, plan.shape, kind)
+        require_supported_shape(output, restored_shape(geometry, decision), kind)
 
 
 def _model_of(plan: Plan, request: Enhancement, loaded: RestorationModel | None) -> RestorationModel:

@@ -505,7 +505,7 @@ _READ_FILE: ContextVar[Callable[[Path], bytes]] = ContextVar("read_file", defaul
 @contextmanager
 def descriptions_read_once() -> Iterator[None]:
     """Read each ``model.json`` only once within a block, during which no model is written."""
-    with _READ_FILE.set(cache(read_regular_file)):
+    with _READ_FILE.set(cache(_READ_FILE.get())):  # an inner block gets what an outer one has read
         yield
 
 

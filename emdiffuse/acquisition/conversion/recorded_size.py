@@ -24,10 +24,10 @@ def keep_recorded_size(source: Source, record: Path | None) -> None:
     if any(source.nominal_sides[1:]) and _recorded_size(record) == [UNKNOWN_PIXEL_SIZE] * 3:
         source.voxel_size = None
     elif source.voxel_size:
-        source.voxel_size = as_recorded(source.voxel_size, record)
+        source.voxel_size = _as_recorded(source.voxel_size, record)
 
 
-def as_recorded(size: Sequence[float | None], record: Path) -> tuple[Any, Any, Any]:
+def _as_recorded(size: Sequence[float | None], record: Path) -> tuple[Any, Any, Any]:
     """Return a voxel size with the recorded sides, where these differ only by rounding."""
     sides = zip(size, _recorded_size(record) or size, strict=True)
     z, y, x = (

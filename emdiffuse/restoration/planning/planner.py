@@ -214,14 +214,12 @@ def draft_plan(
     """
     model = chain.model.folder
     description = read_description(model)
+    require_restorable(volume, chain, settings)
     grid = _output_slice_grid(volume, chain)
-    for step_model in chain.models:
-        require_not_retired(step_model.folder)
-    _check_model(chain.model, volume)
-    refuse_removed_keys(settings, settings.title)
-    _check_consistency(settings.sampler, volume, grid)
-    slices, height, width = volume.array.shape
-    shape = (grid.length, height * description.scale, width * description.scale)
+    if isinstance(grid, SliceGrid):
+        _warn_of_gaps(grid, volume, description, chain.filling.narrow_gaps)
+    _warn_of_model(description, volume)
+    shape = restored_shape(volume, chain)
     tiling = fit_tiling(settings.tiling, shape[1:], description.network)
 
     # Resolve the defaults of the settings, on which the hash depends.
@@ -233,7 +231,7 @@ def draft_plan(
         volume.made,
         model_provenance(model),
         volume.tissue_provenance,
-        _denoiser_provenance(chain, sampler),
+        model_provenance(chain.denoiser) if chain.denoiser else None,
     )
     detail = chain.filling.returned_detail
     # Keep the sampler and tiling of a started restoration if its defaults reproduce its hash.
@@ -259,7 +257,7 @@ def draft_plan(
         images=not chain.fills_gaps,
         scale=description.scale,
         context=description.context,
-        slices=slices,
+        slices=volume.array.shape[0],
         thickness=grid.thickness if isinstance(grid, SliceGrid) else Fraction(0),
         missing=volume.facts.missing,
         shape=shape,
@@ -279,6 +277,26 @@ def draft_plan(
     return with_measurements(plan.but(**estimates), volume)
 
 
+def require_restorable(volume: Volume, chain: StepChain, settings: Restoration) -> None:
+    """Refuse models and settings that do not fit a volume. Only its geometry is used, and no voxel."""
+    grid = _output_slice_grid(volume, chain)
+    for model in chain.models:
+        require_not_retired(model.folder)
+    _require_usable(chain.model, volume)
+    refuse_removed_keys(settings, settings.title)
+    _check_consistency(settings.sampler, volume, grid)
+    sampler = read_description(chain.model).resolve(settings.sampler)
+    if chain.denoiser:
+        _require_denoiser(chain.denoiser, sampler)
+
+
+def restored_shape(volume: Volume, chain: StepChain) -> tuple[int, int, int]:
+    """Return the shape (z, y, x) of the result."""
+    _, height, width = volume.array.shape
+    scale = read_description(chain.model).scale
+    return _output_slice_grid(volume, chain).length, height * scale, width * scale
+
+
 def _output_slice_grid(volume: Volume, chain: StepChain) -> SliceGrid | ImageStack:
     """Return the slices of the result."""
     slices = volume.array.shape[0]
@@ -288,24 +306,38 @@ def _output_slice_grid(volume: Volume, chain: StepChain) -> SliceGrid | ImageSta
         raise DataError(
             f"{volume.path}: a single slice has no gap to fill; at least two slices are needed", volume.path
         )
-    grid = slice_grid(volume)
-    _check_gaps(grid, volume, read_description(chain.model), chain.filling.narrow_gaps)
-    return grid
+    return slice_grid(volume)
 
 
-def _check_model(model: ModelRef, volume: Volume) -> None:
-    """Refuse a model that cannot restore a volume, and warn if it may not suit it."""
+def _require_usable(model: ModelRef, volume: Volume) -> None:
+    """Refuse a model that cannot restore a volume."""
     description = read_description(model)
-    size = volume.voxel_size[2] / description.scale
-    if volume.voxel_size[2] != UNKNOWN_PIXEL_SIZE and (warning := description.pixel_size_warning(size)):
-        warn_of_result(volume.path, warning)
-    if warning := description.underperformance_warning:
-        warn_of_result(volume.path, warning)
     if description.context:
         require_neighbours(volume)
     if not model.is_shipped:  # shipped weights are verified by their checksum instead
         is_plugin = description.network.architecture == "plugin"
         require_finite_weights(model.folder / WEIGHTS_FILE, buffers=is_plugin)
+
+
+def _require_denoiser(denoiser: ModelRef, sampler: Sampler) -> None:
+    """Refuse a model that cannot denoise the slices before their gaps are filled."""
+    description = read_description(denoiser)
+    if not description.denoises_images:
+        raise ConfigError(
+            f"denoiser: {denoiser.label} does not denoise a slice in one pass, as emdiffuse-n does; "
+            "name another, or restore the slices with it beforehand"
+        )
+    if sampler.uncertainty:
+        description.require_variance()
+
+
+def _warn_of_model(description: ModelDescription, volume: Volume) -> None:
+    """Warn if a model may not suit a volume."""
+    size = volume.voxel_size[2] / description.scale
+    if volume.voxel_size[2] != UNKNOWN_PIXEL_SIZE and (warning := description.pixel_size_warning(size)):
+        warn_of_result(volume.path, warning)
+    if warning := description.underperformance_warning:
+        warn_of_result(volume.path, warning)
     if description.network.architecture == "plugin":
         from emdiffuse.models.networks.plugin import warn_if_edited  # loads PyTorch
 
@@ -363,20 +395,6 @@ def _name_and_checksum(model: str) -> tuple[str, str]:
     if version := shipped_version(folder):
         return version, shipped_weights_hash(version)
     return model_name_of(folder), weights_hash(folder)
-
-
-def _denoiser_provenance(chain: StepChain, sampler: Sampler) -> Provenance | None:
-    if chain.denoiser is None:
-        return None
-    description = read_description(chain.denoiser)
-    if not description.denoises_images:
-        raise ConfigError(
-            f"denoiser: {chain.denoiser.label} does not denoise a slice in one pass, as emdiffuse-n does; "
-            "name another, or restore the slices with it beforehand"
-        )
-    if sampler.uncertainty:
-        description.require_variance()
-    return model_provenance(chain.denoiser)
 
 
 def with_measurements(plan: Plan, volume: Volume) -> Plan:
@@ -453,7 +471,7 @@ def has_wide_gaps(grid: SliceGrid | ImageStack) -> bool:
     return any(grid.width(gap) >= MINIMUM_FACTOR for gap in range(grid.gaps))
 
 
-def _check_gaps(grid: SliceGrid, volume: Volume, description: ModelDescription, cubic: bool) -> None:
+def _warn_of_gaps(grid: SliceGrid, volume: Volume, description: ModelDescription, cubic: bool) -> None:
     """Warn about gaps that the model was not trained for, and missing slices that cannot be restored."""
     filled = [gap for gap in range(grid.gaps) if grid.generated(gap)]
     untrained = [gap for gap in filled if not description.is_trained_for(grid.width(gap))]

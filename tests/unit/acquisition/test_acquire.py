@@ -257,10 +257,10 @@ def test_crop_keeps_its_position_in_the_source(positions, z):
 
 
 def test_rectangular_pixels_are_resampled_to_their_shorter_side():
-    square, size = canonical_source(source_of(), (40, 10, 5), False, Reading(square_pixels=True))
+    square, size, _ = canonical_source(source_of(), (40, 10, 5), False, Reading(square_pixels=True))
     assert (square.shape, size) == ((4, 2 * 12, 14), (40, 5, 5))
     assert square.placement.raw.voxel_size == (40, 10, 5)
-    images, _ = canonical_source(source_of(), SIZE, True, Reading())
+    images = canonical_source(source_of(), SIZE, True, Reading()).source
     assert images.placement.raw.voxel_size == (None, 10, 10), "separate images have no spacing"
 
 

@@ -97,11 +97,8 @@ def test_result_with_a_map_opens_as_the_restored_volume(written):
         ("b.tif --model vemdiffuse --consistent", "thick slices"),
     ],
 )
-@pytest.mark.parametrize("is_large", [False, True])
-def test_dry_run_and_run_refuse_alike_before_any_long_work(options, message, is_large, monkeypatch):
-    if is_large:
-        monkeypatch.setattr("emdiffuse.enhance.one_file.MAX_QUICK_VOXELS", 0)
-        monkeypatch.setattr(OpenedInput, "acquire", pytest.fail)
+def test_dry_run_and_run_refuse_alike_before_any_long_work(options, message, monkeypatch):
+    monkeypatch.setattr(OpenedInput, "canonical", property(pytest.fail))  # which all long work begins with
     for more in ("--dry-run", ""):
         with pytest.raises(EmdiffuseError, match=message):
             run(f"enhance a.tif {options} {more}")

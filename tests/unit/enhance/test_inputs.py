@@ -129,5 +129,5 @@ def test_instrument_aligns_slices_once_their_pixels_are_square(specimen):
     slices[2] = np.roll(slices[2], 7, axis=1)
     keys = {"instrument": "serial-sections", "voxel_size": (20, 20, 10), "square_pixels": True}
     data = OpenedInput(slices, with_settings(FILLING, keys))
-    assert (data.source.shape, data.source_size) == (tissue.shape, (20, 10, 10))
+    assert (data.source.shape, data.canonical.size) == (tissue.shape, (20, 10, 10))
     assert np.corrcoef(data.source.read(2, 3).ravel(), tissue[2].ravel())[0, 1] > 0.8

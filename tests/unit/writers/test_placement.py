@@ -207,7 +207,7 @@ def test_crop_of_uneven_slices_lies_on_the_whole_result_and_keeps_its_own_labels
 def test_damage_mask_is_resampled_with_pixels_that_are_not_square(tmp_path):
     raw, mask = saved(tmp_path / "raw.tif", IMAGE, (40, 20, 10)), saved(tmp_path / "mask.tif", LABELS)
     reading = Reading(square_pixels=True, damage_mask=mask)
-    source, _ = canonical_source(open_source(raw, reading=reading), None, False, reading)
+    source = canonical_source(open_source(raw, reading=reading), None, False, reading).source
     np.testing.assert_array_equal(source.damage.read(0, 8), LABELS.repeat(2, 1) > 0)
 
 
