@@ -4,22 +4,18 @@ Conventions
 -----------
 * A single NaN or infinite weight spreads to the whole restored volume, which is black once it is rounded to
   integers. Weights must have a floating-point type.
-* A safetensors file consists of 8 bytes with the length of the header, the header (JSON: type, shape and
-  offset of every tensor), and the tensors. IEEE 754 numbers whose exponent bits are all set are not finite.
+* IEEE 754 numbers whose exponent bits are all set are not finite.
 """
 
-import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import numpy as np
-from safetensors import SafetensorError, safe_open
+from safetensors import SafetensorError, deserialize
 
 from emdiffuse.runtime.errors import ModelError
 
-LENGTH_FIELD_BYTES = 8
-"""Size of the number at the start of a file that gives the length of its header."""
 EXPONENT_MASKS = {"F16": ("<u2", 0x7C00), "BF16": ("<u2", 0x7F80), "F32": ("<u4", 0x7F800000)}
 """For each type, the integer type of its bits, and the mask of the exponent."""
 BUFFER_TYPES = ("BOOL", "U8", "I8", "I16", "I32", "I64")
@@ -28,28 +24,17 @@ BUFFER_TYPES = ("BOOL", "U8", "I8", "I16", "I32", "I64")
 
 def require_finite_weights(path: Path, buffers: bool = False) -> None:
     """Refuse non-finite weights or an unsupported type; with `buffers`, counters and masks are accepted."""
-    # `safe_open` is called only to validate the header, which is then parsed here.
-    with (
-        translate_read_errors(path),
-        path.open("rb") as file,
-        safe_open(path, "np"),
-    ):
-        header_length = int.from_bytes(file.read(LENGTH_FIELD_BYTES), "little")
-        header = json.loads(file.read(header_length))
-        header.pop("__metadata__", None)
-        for name, entry in header.items():
-            dtype = entry["dtype"]
-            begin, end = entry["data_offsets"]
-            if dtype in EXPONENT_MASKS:
-                integer_type, exponent_mask = EXPONENT_MASKS[dtype]
-                file.seek(LENGTH_FIELD_BYTES + header_length + begin)
-                bits = np.frombuffer(file.read(end - begin), integer_type)
-                if count := np.count_nonzero((bits & exponent_mask) == exponent_mask):
-                    raise invalid_weight_error(
-                        path, name, f"NaN or infinite in {count} of {len(bits)} values"
-                    )
-            elif not (buffers and dtype in BUFFER_TYPES):
-                raise invalid_weight_error(path, name, f"of type {dtype}")
+    with translate_read_errors(path):
+        tensors = deserialize(path.read_bytes())  # unlike `safe_open`, this needs no type for bfloat16
+    for name, tensor in sorted(tensors):
+        dtype = tensor["dtype"]
+        if dtype in EXPONENT_MASKS:
+            integer_type, exponent_mask = EXPONENT_MASKS[dtype]
+            bits = np.frombuffer(tensor["data"], integer_type)
+            if count := np.count_nonzero((bits & exponent_mask) == exponent_mask):
+                raise invalid_weight_error(path, name, f"NaN or infinite in {count} of {len(bits)} values")
+        elif not (buffers and dtype in BUFFER_TYPES):
+            raise invalid_weight_error(path, name, f"of type {dtype}")
 
 
 @contextmanager

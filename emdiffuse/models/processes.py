@@ -25,18 +25,6 @@ from emdiffuse.models.networks.plugin import PluginNetwork
 from emdiffuse.models.specs import NativeSpec, PluginSpec, Unet3dSpec
 from emdiffuse.runtime.errors import ConfigError
 
-__all__ = [
-    "GAMMA_LAST",
-    "Batch",
-    "JointProcess",
-    "NativeProcess",
-    "Process",
-    "PublishedProcess",
-    "new_process",
-    "process_of",
-    "published_levels",
-]
-
 Loss = Callable[[Tensor, Tensor], Tensor]
 
 

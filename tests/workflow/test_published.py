@@ -5,7 +5,7 @@ import json
 import pytest
 import torch
 
-from emdiffuse.models.networks.build import UNet
+from emdiffuse.core.networks.unet import UNet
 from emdiffuse.stores.volume import open_volume
 
 

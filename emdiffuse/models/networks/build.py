@@ -30,8 +30,6 @@ from emdiffuse.models.specs import (
     Unet3dSpec,
 )
 
-__all__ = ["NativeNetwork", "UNet", "build_network", "load_network"]
-
 
 def build_network(spec: NetworkSpec, checkpointing: bool = False) -> nn.Module:
     """Build a network with random weights; `checkpointing` recomputes activations to save memory."""

@@ -15,7 +15,8 @@ from typer.testing import CliRunner
 
 from benchmarks.support.plain_unet import PlainUNet, random_weights
 from emdiffuse.cli import app, main
-from emdiffuse.models.networks.build import UNet, load_network
+from emdiffuse.core.networks.unet import UNet
+from emdiffuse.models.networks.build import load_network
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.version import __version__
 

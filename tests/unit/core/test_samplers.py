@@ -16,7 +16,7 @@ from emdiffuse.core.schedules import (
     log_snr_levels,
     q_sample,
 )
-from emdiffuse.models.processes import GAMMA_LAST
+from emdiffuse.core.flow import GAMMA_LAST
 
 DETERMINISTIC = {"ddim": ddim, "dpm++": dpm_solver_pp_2m, "unipc": unipc, "heun": heun}
 

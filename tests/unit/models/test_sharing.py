@@ -25,7 +25,7 @@ from emdiffuse.models.description import ModelDescription, model_provenance
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.processes import Batch
+from emdiffuse.core.batch import Batch
 from emdiffuse.models.specs import NativeSpec, UnetSpec
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 from emdiffuse.runtime.files.replacing import overwrite_option

@@ -14,7 +14,7 @@ from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.processes import Batch
+from emdiffuse.core.batch import Batch
 from emdiffuse.models.specs import NativeSpec
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.context import context_slices

@@ -21,7 +21,7 @@ from emdiffuse.core.tiles import tiles_in_box
 from emdiffuse.decision.decision import decide
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.processes import Batch
+from emdiffuse.core.batch import Batch
 from emdiffuse.restoration.output import assembly
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.plans.footprint import gpu_batch_size

@@ -14,7 +14,7 @@ from emdiffuse.config.registry import LOSSES, NETWORKS, PLUGINS_VARIABLE, import
 from emdiffuse.config.settings import parse
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.plugin import PluginNetwork, plugin_spec
-from emdiffuse.models.processes import Batch
+from emdiffuse.core.batch import Batch
 from emdiffuse.restoration.plans.tile_size import fit_tiling
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.provenance import stage_provenance

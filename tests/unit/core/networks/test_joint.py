@@ -17,7 +17,8 @@ from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
-from emdiffuse.models.processes import Batch, JointProcess
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.published import JointProcess
 from emdiffuse.models.specs import Unet3dSpec
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.errors import ConfigError

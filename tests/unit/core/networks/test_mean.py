@@ -20,7 +20,7 @@ from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.processes import Batch
+from emdiffuse.core.batch import Batch
 from emdiffuse.models.specs import NativeSpec
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.training.augmentation import add_scan_noise

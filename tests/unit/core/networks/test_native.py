@@ -6,7 +6,8 @@ from plain_native import PlainNative
 
 from benchmarks.support.plain_unet import random_weights
 from emdiffuse.core.batch import Batch
-from emdiffuse.models.networks.build import NativeNetwork, copy_into_deeper_network, load_network
+from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.models.networks.build import copy_into_deeper_network, load_network
 
 
 @pytest.fixture

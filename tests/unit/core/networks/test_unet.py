@@ -12,7 +12,8 @@ from emdiffuse.core.networks import unet
 from emdiffuse.core.networks.unet import (
     GroupNorm,
 )
-from emdiffuse.models.networks.build import UNet, build_network
+from emdiffuse.core.networks.unet import UNet
+from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.models.specs import UnetSpec
 
