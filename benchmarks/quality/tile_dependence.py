@@ -19,8 +19,8 @@ from torch import Tensor
 from benchmarks.support.tables import Table
 from emdiffuse.config import Tiling
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.models.inference import RestorationModel
 from emdiffuse.core.networks.unet import UNet
+from emdiffuse.models.inference import RestorationModel
 
 SIDE, TILE, FACTOR = 512, 256, 6
 LEVELS = (0.0, 0.05, 0.2, 0.5, 0.9, 0.98)

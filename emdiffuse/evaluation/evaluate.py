@@ -67,7 +67,7 @@ from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.embedded import CSV_HEADINGS
 from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.progress import logger, progress
-from emdiffuse.runtime.threads import map_in_order, thread_count
+from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.provenance import (
     Provenance,
@@ -362,7 +362,7 @@ def measure_methods(
     try:
         blocks = progress(layout.blocks(), len(layout.measured_boxes), "evaluate", "block")
         with ThreadPoolExecutor(threads) as pool:
-            for by_method in map_in_order(pool, measure_block, blocks, threads - 1):
+            for by_method in pool.map(measure_block, blocks, buffersize=threads):
                 for name, metrics in by_method.items():
                     for metric, block_metric in zip(totals[name], metrics, strict=True):
                         metric.merge(block_metric)

@@ -11,14 +11,14 @@ from torch import Tensor, nn
 from emdiffuse.config import Training
 from emdiffuse.config.registry import LOSSES
 from emdiffuse.core.batch import Batch
-from emdiffuse.core.flow import GAMMA_LAST, NativeProcess
+from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.joint import JointNetwork
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.networks.unet import UNet
 from emdiffuse.core.objectives import masked_mse
 from emdiffuse.core.process import Draws, NoiseSource, Process, SamplerSettings
-from emdiffuse.core.published import JointProcess, PublishedProcess, published_levels
+from emdiffuse.core.published import JointProcess, PublishedProcess
 from emdiffuse.core.reverse import ReverseProcess
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.networks.plugin import PluginNetwork

@@ -36,7 +36,7 @@ from emdiffuse.runtime.files.moving import discard, move
 from emdiffuse.runtime.files.work_folders import join_work_folder, resumable_work_folder, work_folder
 from emdiffuse.runtime.memory import ResultCache, decode_result, encode_result
 from emdiffuse.runtime.progress import Progress, WorkCancelled
-from emdiffuse.runtime.threads import SHARING_THREAD, map_in_order
+from emdiffuse.runtime.threads import SHARING_THREAD
 
 MAX_TASKS = 1024
 """Number of tasks into which a step is cut by default."""
@@ -127,7 +127,7 @@ class Journal:
             with ThreadPoolExecutor(threads, SHARING_THREAD) as pool:
                 try:
                     if threads > 1 and len(pending) > 1:  # a single task may share its own loops
-                        outcomes = map_in_order(pool, run_task, pending, threads)
+                        outcomes = pool.map(run_task, pending, buffersize=threads)
                     else:
                         outcomes = (run_task(task) for task in pending)
                     results.update(zip(pending, outcomes, strict=True))

@@ -8,9 +8,9 @@ import os
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
-from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from itertools import repeat, takewhile
 from typing import Any
 
@@ -45,23 +45,6 @@ def without_autocast() -> Iterator[None]:
         yield
 
 
-def map_in_order[Item, Result](
-    pool: Executor, work: Callable[[Item], Result], items: Iterable[Item], ahead: int
-) -> Generator[Result]:
-    """Yield the results of `work` in the order of the items, submitting up to `ahead` in advance."""
-    pending: deque[Future[Result]] = deque()
-    try:
-        for item in items:
-            pending.append(pool.submit(work, item))
-            if len(pending) > ahead:
-                yield pending.popleft().result()
-        while pending:
-            yield pending.popleft().result()
-    finally:
-        for future in pending:
-            future.cancel()
-
-
 def map_in_threads[Item, Result](
     work: Callable[[Item], Result], items: Iterable[Item], limit: int = MAX_THREADS
 ) -> Iterator[Result]:
@@ -75,7 +58,7 @@ def map_in_threads[Item, Result](
         yield from map(work, items)
         return
     with ThreadPoolExecutor(count, SHARING_THREAD) as pool:
-        yield from map_in_order(pool, work, items, count)
+        yield from pool.map(work, items, buffersize=count)
 
 
 @contextmanager
@@ -83,9 +66,11 @@ def prefetch[Item](items: Iterable[Item], depth: int = 2) -> Iterator[Iterator[I
     """Produce items in a thread, up to `depth` ahead of their use, and yield them in order."""
     with ThreadPoolExecutor(max_workers=1) as pool:
         # Each task takes one item from the same iterator, and gives `_END` once that is exhausted.
-        results = map_in_order(pool, lambda source: next(source, _END), repeat(iter(items)), depth)
-        with closing(results):
+        results = pool.map(lambda source: next(source, _END), repeat(iter(items)), buffersize=depth)
+        try:
             yield takewhile(lambda item: item is not _END, results)
+        finally:
+            pool.shutdown(cancel_futures=True)
 
 
 @contextmanager

@@ -28,7 +28,7 @@ from emdiffuse.core.process import Draws
 from emdiffuse.models.devices import upload
 from emdiffuse.models.microscope import disturb_gaps
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.runtime.threads import map_in_order, thread_count
+from emdiffuse.runtime.threads import thread_count
 from emdiffuse.training.augmentation import RANDOM_COLUMN_COUNT, add_scan_noise, augment
 from emdiffuse.training.crops import CPU, CropSampler, PatchCrop
 from emdiffuse.training.lateral import slice_axis
@@ -76,8 +76,8 @@ def batches(
         yield from (draw_batch(patches, model, number, slots, device) for number in count(step))
     workers = thread_count(MAX_WORKERS)
     with ThreadPoolExecutor(workers, "feed") as pool:
-        drawn = map_in_order(
-            pool, lambda n: _raw_examples(patches, model, n, slots, CPU), count(step), ahead=workers
+        drawn = pool.map(
+            lambda n: _raw_examples(patches, model, n, slots, CPU), count(step), buffersize=workers
         )
         for number, (batch, target) in enumerate(drawn, step):
             *parts, target = (upload(part.numpy(), device) for part in (*batch, target))

@@ -29,7 +29,7 @@ from emdiffuse.acquisition.intensities.ranges import SliceStatistics
 from emdiffuse.acquisition.intensities.statistics import StackStatistics, finite_extremes, measure_intensities
 from emdiffuse.core.boxes import overlapping_cells, relative_to, round_up_to_multiple, shape_of
 from emdiffuse.runtime.journal import Journal
-from emdiffuse.runtime.threads import map_in_order, thread_count
+from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
 from emdiffuse.stores.digests import record_pixel_digests
 from emdiffuse.stores.grids import grid_boxes
@@ -152,9 +152,9 @@ def _copy_slab(
         else tempfile.TemporaryFile(dir=array.path) as buffer
     ):
         with ThreadPoolExecutor(decoders) as pool:
-            list(map_in_order(pool, buffer_layer, range(zs.start, zs.stop, depth), decoders))
+            list(pool.map(buffer_layer, range(zs.start, zs.stop, depth), buffersize=decoders))
         with ThreadPoolExecutor(threads) as pool:
-            return list(map_in_order(pool, flush_shard, range(len(shards)), threads))
+            return list(pool.map(flush_shard, range(len(shards)), buffersize=threads))
 
 
 def measure_slices(

@@ -16,7 +16,6 @@ from emdiffuse.core.networks.joint import JointNetwork
 from emdiffuse.core.networks.layers import NativeBlock, zero_module
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.reverse import ReverseNetwork
-from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.first_network import FirstNativeNetwork
 from emdiffuse.models.networks.plugin import PluginNetwork, warn_if_edited

@@ -25,7 +25,7 @@ from emdiffuse.stores.provenance import Provenance, raw_file_provenance
 
 
 class PluginNetwork(nn.Module):
-    """A registered network, called with the fields of a `processes.Batch`."""
+    """A registered network, called with the fields of a `core.batch.Batch`."""
 
     def __init__(self, spec: PluginSpec) -> None:
         super().__init__()

@@ -31,7 +31,7 @@ from emdiffuse.restoration.running.images import restore_images
 from emdiffuse.restoration.running.prepared import SliceEstimate, SliceSource, TileSlices
 from emdiffuse.runtime.machine import available_memory
 from emdiffuse.runtime.progress import WorkCancelled
-from emdiffuse.runtime.threads import map_in_order, thread_count
+from emdiffuse.runtime.threads import thread_count
 
 GPU_THREAD_RANGE = (3, 8)
 """Minimum and maximum number of threads that read and write for a GPU."""
@@ -133,7 +133,7 @@ def map_on_threads[Item, Result](
     """Map items in order on the process's pool of `threads`, at most `max_ahead` items in advance."""
     if threads == 1:
         return map(work, items)
-    return map_in_order(_thread_pool(os.getpid(), threads), work, items, min(threads, max_ahead or threads))
+    return _thread_pool(os.getpid(), threads).map(work, items, buffersize=min(threads, max_ahead or threads))
 
 
 @lru_cache(4)

@@ -6,13 +6,12 @@ import pytest
 import torch
 
 from emdiffuse.config import Sampler
-from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.core.process import Draws, after_each_evaluation, report_evaluation, step_count
-from emdiffuse.core.schedules import PUBLISHED_TRAINING_LEVELS, linear_gammas
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
-from emdiffuse.core.published import PublishedProcess
-from emdiffuse.core.published import published_levels
+from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.core.process import Draws, after_each_evaluation, report_evaluation, step_count
+from emdiffuse.core.published import PublishedProcess, published_levels
+from emdiffuse.core.schedules import PUBLISHED_TRAINING_LEVELS, linear_gammas
 from emdiffuse.runtime.errors import DataError
 
 NAN = math.nan

@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 import torch
 
+from emdiffuse.core.flow import GAMMA_LAST
 from emdiffuse.core.objectives import as_denoiser
 from emdiffuse.core.samplers import SAMPLERS, ddim, ddpm, dpm_solver_pp_2m, heun, unipc
 from emdiffuse.core.schedules import (
@@ -16,7 +17,6 @@ from emdiffuse.core.schedules import (
     log_snr_levels,
     q_sample,
 )
-from emdiffuse.core.flow import GAMMA_LAST
 
 DETERMINISTIC = {"ddim": ddim, "dpm++": dpm_solver_pp_2m, "unipc": unipc, "heun": heun}
 

@@ -131,3 +131,14 @@ def test_instrument_aligns_slices_once_their_pixels_are_square(specimen):
     data = OpenedInput(slices, with_settings(FILLING, keys))
     assert (data.source.shape, data.canonical.size) == (tissue.shape, (20, 10, 10))
     assert np.corrcoef(data.source.read(2, 3).ravel(), tissue[2].ravel())[0, 1] > 0.8
+
+
+@pytest.mark.parametrize("keys", [{"without": "0"}, {"instrument": "fib-sem"}])
+def test_named_denoiser_of_a_volume_notices_a_missing_file(keys, tmp_path):
+    for z in (0, 1, 2, 4):
+        tifffile.imwrite(tmp_path / f"s{z}.tif", VALUES[z])
+    settings = replace(DENOISING, voxel_size=(4, 4, 4))
+    assert OpenedInput(tmp_path, settings).raw.shape[0] == 4, "separate images need no order"
+    with pytest.raises(DataError, match="missing"):
+        OpenedInput(tmp_path, with_settings(settings, keys))
+    assert 3 in OpenedInput(tmp_path, with_settings(settings, keys | {"repair": True})).raw.missing

@@ -18,6 +18,7 @@ from helpers import ROOT
 
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.batch import Batch
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.models import sharing
 from emdiffuse.models.card import write_card
@@ -25,7 +26,6 @@ from emdiffuse.models.description import ModelDescription, model_provenance
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.core.batch import Batch
 from emdiffuse.models.specs import NativeSpec, UnetSpec
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 from emdiffuse.runtime.files.replacing import overwrite_option

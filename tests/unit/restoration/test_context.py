@@ -9,12 +9,12 @@ import torch
 from helpers import write_volume
 from restoring import run
 
+from emdiffuse.core.batch import Batch
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.core.batch import Batch
 from emdiffuse.models.specs import NativeSpec
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.context import context_slices

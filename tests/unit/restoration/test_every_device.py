@@ -26,11 +26,11 @@ from benchmarks.support.simulated_gpus.cards import A100, GTX, H100, M2, T4, V10
 from emdiffuse.cli import app
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.batch import Batch
+from emdiffuse.core.flow import NativeProcess
 from emdiffuse.models.devices import pin_if_cuda, ran_out_of_memory, resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.precision import dtype_for
-from emdiffuse.core.batch import Batch
-from emdiffuse.core.flow import NativeProcess
 from emdiffuse.restoration.output.stitch import stitch
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.plans.plan import read_plan

@@ -17,11 +17,11 @@ from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100, GTX, M2
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.core.batch import Batch
 from emdiffuse.core.tiles import tiles_in_box
 from emdiffuse.decision.decision import decide
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.core.batch import Batch
 from emdiffuse.restoration.output import assembly
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.plans.footprint import gpu_batch_size

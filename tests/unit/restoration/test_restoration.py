@@ -11,8 +11,8 @@ from exhaustive import marked
 from helpers import INTENSITY, write_volume
 from restoring import image_model, run, settings, shard_files, volumes
 
-from emdiffuse.models.description import ModelDescription
 from emdiffuse.core.networks.unet import UNet
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.restoration.output.intervals import interval_bounds, uncertainty_floor

@@ -2,7 +2,6 @@
 
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import torch
@@ -10,7 +9,6 @@ import torch
 from emdiffuse.runtime.threads import (
     ThreadSafeCache,
     background_writer,
-    map_in_order,
     map_in_threads,
     prefetch,
     without_autocast,
@@ -90,15 +88,6 @@ def test_background_writer_error_is_raised(last):
         put(1)
         if not last:
             put(2)
-
-
-def test_work_stays_only_a_little_ahead_of_the_reader():
-    begun = []
-    with ThreadPoolExecutor(1) as pool:
-        results = map_in_order(pool, lambda n: begun.append(n) or -n, range(1, 99), ahead=2)
-        assert next(results) == -1
-        results.close()
-    assert len(begun) <= 3
 
 
 @pytest.mark.parametrize(("capacity", "kept"), [(0, "b"), (1, "b"), (2, "ab")])

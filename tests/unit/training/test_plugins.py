@@ -12,9 +12,9 @@ import emdiffuse
 from emdiffuse.config import Model, Sampler, Tiling
 from emdiffuse.config.registry import LOSSES, NETWORKS, PLUGINS_VARIABLE, import_plugins
 from emdiffuse.config.settings import parse
+from emdiffuse.core.batch import Batch
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.plugin import PluginNetwork, plugin_spec
-from emdiffuse.core.batch import Batch
 from emdiffuse.restoration.plans.tile_size import fit_tiling
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.provenance import stage_provenance

@@ -11,10 +11,10 @@ from learning import model_settings, weights
 from emdiffuse.config import Augmentation, Model, Network, Sampler
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.config.models import MeanNetwork
-from emdiffuse.core.process import Draws
-from emdiffuse.models.inference import RestorationModel
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
+from emdiffuse.core.process import Draws
+from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.training.train import train

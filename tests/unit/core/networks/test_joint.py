@@ -12,13 +12,13 @@ from restoring import content, run
 import emdiffuse
 from emdiffuse.config import Model, Sampler
 from emdiffuse.config.settings import parse
+from emdiffuse.core.batch import Batch
 from emdiffuse.core.process import Draws
+from emdiffuse.core.published import JointProcess
 from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
-from emdiffuse.core.batch import Batch
-from emdiffuse.core.published import JointProcess
 from emdiffuse.models.specs import Unet3dSpec
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.errors import ConfigError

@@ -13,6 +13,7 @@ from scipy.ndimage import correlate
 from emdiffuse.config import Augmentation, Model, Sampler, Training
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.config.shipped import SHIPPED_TASKS
+from emdiffuse.core.batch import Batch
 from emdiffuse.core.networks import mean
 from emdiffuse.core.networks.mean import MeanNetwork
 from emdiffuse.core.process import Draws
@@ -20,7 +21,6 @@ from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.core.batch import Batch
 from emdiffuse.models.specs import NativeSpec
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.training.augmentation import add_scan_noise

@@ -11,8 +11,8 @@ from benchmarks.support.plain_unet import PlainUNet, random_weights
 from emdiffuse.core.networks import unet
 from emdiffuse.core.networks.unet import (
     GroupNorm,
+    UNet,
 )
-from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.models.specs import UnetSpec

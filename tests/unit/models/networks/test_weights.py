@@ -14,12 +14,12 @@ from safetensors.torch import load_file, save_file
 
 from benchmarks.support.plain_unet import PlainUNet, random_weights
 from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder
+from emdiffuse.core.flow import NativeProcess
+from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.importing import import_model
-from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.networks.build import build_network, load_network
 from emdiffuse.models.networks.weights import SCHEDULE_BUFFERS, import_published, save_model
-from emdiffuse.core.flow import NativeProcess
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.plans.plan import read_plan

@@ -12,12 +12,12 @@ from torch import nn
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from emdiffuse.core import published, samplers, schedules
+from emdiffuse.core.networks.native import NativeNetwork
+from emdiffuse.core.networks.unet import UNet
 from emdiffuse.core.samplers import SAMPLERS
 from emdiffuse.core.tiles import tiles_in_box
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.networks.build import to_channels_last
 from emdiffuse.models.networks.compilation import CompiledNetwork
 from emdiffuse.restoration.output.stitch import pyramid, stitch
