@@ -11,6 +11,7 @@ from emdiffuse.models.description import (
     PUBLISHED_SCHEDULE,
     ModelDescription,
     Objective,
+    descriptions_read_once,
     read_description,
     training_sources,
     verified_sha256,
@@ -266,3 +267,18 @@ def test_damaged_list_of_sources_and_missing_weights_are_named(tmp_path):
         training_sources(tmp_path)
     with pytest.raises(ModelError, match=r"weights cannot be read.*train or import the model first"):
         verified_sha256(tmp_path / "weights", None)
+
+
+def test_description_is_kept_within_a_block_but_not_for_the_next_job(tmp_path):
+    def write(name):
+        description = ModelDescription(name=name, task="vemdiffuse-i", network=LinearSpec())
+        (tmp_path / "model.json").write_text(json.dumps(description.as_json()))
+
+    write("first")
+    with descriptions_read_once():
+        assert read_description(tmp_path).name == "first"
+        write("second")
+        with descriptions_read_once():
+            assert read_description(tmp_path).name == "first"
+    with descriptions_read_once():
+        assert read_description(tmp_path).name == "second"
