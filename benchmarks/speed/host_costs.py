@@ -4,8 +4,9 @@
     python -m benchmarks host_costs --scaling
 
 The input is noisy, misaligned and flickering tissue, and the configuration names only the instrument and the
-voxel size. The jobs are those that Snakemake plans for it. `restore` runs on a simulated A100 whose networks
-answer at once; the time of the simulation is replaced by 10 microseconds for each launch.
+voxel size. The jobs are those that Snakemake plans for it. `restore` and `check-dataset` run on a simulated
+A100 whose networks answer at once; the time of the simulation is replaced by 10 microseconds for each launch.
+This stands for a workstation: on a cluster, the check is given no card.
 
 Times are CPU nanoseconds per input voxel, and multiples of a plain copy of the input. What a job needs for
 tiny slices is subtracted, and so are the imports. The card's time is a roofline model, not a measurement.

@@ -3,6 +3,7 @@
 emdiffuse is imported only after `use_checkout`, so that any version can be measured.
 """
 
+import gc
 import io
 import multiprocessing
 import os
@@ -14,7 +15,8 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, chdir, contextmanager, redirect_stderr
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, chdir, contextmanager, nullcontext, redirect_stderr
 from importlib import import_module
 from math import prod
 from pathlib import Path
@@ -27,6 +29,7 @@ import psutil
 import tifffile
 import torch
 from torch import Tensor
+from torch._C import _DisableTorchDispatch
 from torch.overrides import TorchFunctionMode
 from torch.utils._pytree import tree_leaves, tree_map_only
 
@@ -41,6 +44,8 @@ Seconds = dict[str, float]
 Job = list[str]
 """A command of the workflow, without the program and its global options."""
 LONG_JOBS = ("acquire", "register", "restore", "stitch", "export-result")
+CARD_JOBS = ("check-dataset", "restore")
+"""The jobs that use a card if their machine has one."""
 UNTIL_EXIT = ExitStack()
 ANSWERS: dict[object, tuple[Any, Usage]] = {}
 """The result and the cost of each network for each shape of its input."""
@@ -51,6 +56,7 @@ def use_checkout(checkout: Path) -> None:
     sys.path.insert(0, str(checkout))
     os.environ.update(PYTHONPATH=str(checkout), OMP_NUM_THREADS="2")
     torch.set_num_threads(1)
+    gc.set_threshold(100_000)  # as the command does; a full collection would add half a second to some job
 
 
 def planned_jobs(checkout: Path, project: Path) -> list[Job]:
@@ -98,7 +104,8 @@ def instant_card() -> Iterator[Usage]:
 class CardCalls(TorchFunctionMode):
     """Counts the whole of each call on the card's tensors as simulation.
 
-    Reaching the simulated kernel alone takes 30 to 120 microseconds, where a real call takes 6.
+    Reaching the simulated kernel alone takes 30 to 120 microseconds, where a real call takes 6. Calls that
+    do not concern the card therefore bypass the simulation.
     """
 
     def __init__(self, usage: Usage) -> None:
@@ -108,9 +115,33 @@ class CardCalls(TorchFunctionMode):
     def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         kwargs = kwargs or {}
         with self.usage.simulating():
-            if any(isinstance(leaf, CudaTensor) for leaf in tree_leaves(args)):
+            if any(map(_is_on_card, tree_leaves((args, kwargs)))):
                 return func(*args, **kwargs)
-        return func(*args, **kwargs)
+        with nullcontext() if func in (Tensor.pin_memory, Tensor.is_pinned) else _DisableTorchDispatch():
+            return func(*args, **kwargs)
+
+
+def _is_on_card(argument: object) -> bool:
+    """Return whether an argument is a tensor on the card, or names the card."""
+    if isinstance(argument, torch.device | str):
+        return str(argument).startswith("cuda")
+    return isinstance(argument, CudaTensor)
+
+
+@contextmanager
+def counting_card_calls(usage: Usage) -> Iterator[None]:
+    """Apply `CardCalls` to this thread and to those of pools, which read and assemble the tiles."""
+    submit = ThreadPoolExecutor.submit
+
+    def counted(work: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+        with CardCalls(usage):
+            return work(*arguments, **options)
+
+    def submit_counted(pool: ThreadPoolExecutor, /, *arguments: Any, **options: Any) -> Future[Any]:
+        return submit(pool, counted, *arguments, **options)
+
+    with patch.object(ThreadPoolExecutor, "submit", submit_counted), CardCalls(usage):
+        yield
 
 
 def run_job(job: Job, project: Path) -> None:
@@ -121,19 +152,22 @@ def run_job(job: Job, project: Path) -> None:
 
 def time_job(job: Job, project: Path) -> Seconds:
     """Return the CPU time of a job; for `restore`, also that of the feeding thread, and the card's time."""
-    if job[0] != "restore":
+    if job[0] not in CARD_JOBS:
         return {job[0]: cpu_seconds(lambda: run_job(job, project))}
 
     # A helper process would take over shards, and neither its time nor its launches would be counted.
     alone = patch("emdiffuse.restoration.running.worker.MIN_SHARDS_PER_WORKER", sys.maxsize)
-    with alone, instant_card() as usage, CardCalls(usage), timed() as elapsed:
+    with alone, instant_card() as usage, counting_card_calls(usage), timed() as elapsed:
         start = time.thread_time()
         run_job(job, project)
         feeding = time.thread_time() - start
     # The simulation's own time gives way to what a real card would ask of the host.
     launching = LAUNCH * (usage.launches + usage.copies)
+    host = elapsed.cpu - sum(usage.overhead.values()) + launching
+    if job[0] != "restore":
+        return {job[0]: host}
     return {
-        "restore": elapsed.cpu - sum(usage.overhead.values()) + launching,
+        "restore": host,
         "feeding thread": feeding - usage.overhead[threading.get_ident()] + launching,
         "card": usage.seconds,
     }
