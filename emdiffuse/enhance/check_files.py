@@ -43,6 +43,7 @@ from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksu
 from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement
 from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.cached import CACHE_BYTES
 from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.provenance import restore_from_backup, write_with_backup
 from emdiffuse.stores.tissue import masked_provenance
@@ -195,7 +196,7 @@ def check_dataset(
     require_replaceable_file(out, [dataset, model])
     picture = out.with_suffix(".png")
     require_replaceable_file(picture, [dataset, model])
-    volume = with_tissue_mask(open_volume(dataset), tissue_mask)
+    volume = with_tissue_mask(open_volume(dataset, CACHE_BYTES), tissue_mask)  # its tests share their regions
     names = {"dataset": restoration.dataset, "model": restoration.model}
     models = (model_provenance(folder) for folder in (model, denoiser) if folder)
     provenance = check_provenance(

@@ -178,7 +178,7 @@ class Volume:
         return slice(top, bottom), slice(left, right)
 
 
-def open_volume(path: Path) -> Volume:
+def open_volume(path: Path, cache_bytes: int = 0) -> Volume:
     """Open an OME-Zarr 0.5 image of three axes (z, y, x), or the frames of a movie (t, y, x)."""
     attributes = read_attributes(path, "group")
     try:
@@ -198,7 +198,7 @@ def open_volume(path: Path) -> Volume:
         raise StoreError(f"{path}: the level '{level_path}' is outside the store; recreate the store")
     if "emdiffuse" in attributes and not is_finished(path / level_path):
         raise LostPartsError(f"{path / level_path}/zarr.json: this part of {path} is missing", path)
-    array = Array(path / level_path)
+    array = Array(path / level_path, cache_bytes)
     if len(array.shape) != 3:
         raise StoreError(f"{array.path}: expected three axes (z, y, x), not {len(array.shape)}")
     content = attributes.get("emdiffuse", {})  # a foreign image has none
