@@ -255,7 +255,7 @@ def _adjacent(measured: dict[int, NDArray[Any]], z: int) -> NDArray[Any] | None:
     """Return the mean of the slices beside one, without any copy of it, which would share its noise."""
     beside = [measured[other] for other in (z - 1, z + 1) if other in measured]
     others = [image for image in beside if not np.array_equal(image, measured[z])]
-    return np.asarray(np.mean(others, 0, np.float32)) if others else None
+    return np.add(others[0], others[-1], dtype=np.float32) / 2 if others else None
 
 
 def _slice_averages(

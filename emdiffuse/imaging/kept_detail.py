@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
-from numpy.typing import NDArray
+from numpy.typing import DTypeLike, NDArray
 
 from emdiffuse.imaging.fill import fill_mask
 from emdiffuse.imaging.noise import BLOCK, cosine_basis
@@ -82,7 +82,10 @@ class Detail(NamedTuple):
     def in_squares(self, side: int) -> Detail:
         """Return the sums over all squares of `side` cells; those that are mostly not compared get 0."""
         shape = tuple(np.minimum(self.power.shape, side))
-        power, lost, noise, count = sliding_window_view([*self, self.power > 0], shape, (1, 2)).sum((3, 4))
+        sums = np.array([*self, self.power > 0])
+        for axis, length in enumerate(shape, 1):  # adding shifted copies is much faster than reducing windows
+            sums = sum(np.moveaxis(sliding_window_view(sums, length, axis), -1, 0))
+        power, lost, noise, count = sums
         return Detail(*np.where(count > np.prod(shape) / 2, [power, lost, noise], 0))
 
 
@@ -112,8 +115,9 @@ class ComparedSlice:
     def __init__(self, measured: NDArray[Any], restored: NDArray[Any]) -> None:
         self._is_imaged = _whole_cells(np.isfinite(measured) & ~fill_mask(measured))
         self._is_compared = self._is_imaged & _whole_cells(np.isfinite(restored))
-        self._before = _spectra(measured, self._is_imaged)
-        after = _spectra(restored, self._is_compared)
+        self._dtype = np.float64 if measured.dtype.kind == "f" else np.float32  # floats may be far from 0
+        self._before = _spectra(measured, self._is_imaged, self._dtype)
+        after = _spectra(restored, self._is_compared, self._dtype)
         self._removed = self._before - after / _gain(self._before, after, self._is_compared)
 
     def detail(self) -> Detail | None:
@@ -121,7 +125,7 @@ class ComparedSlice:
         if self._is_compared.sum() < MIN_CELLS:
             return None
         squares = self._before * self._before
-        weights = _detail_weights()
+        weights = _detail_weights().astype(self._dtype)
         power = squares @ weights
         if not power[self._is_compared].any():
             return None
@@ -131,8 +135,8 @@ class ComparedSlice:
 
     def shared_with(self, adjacent: NDArray[Any]) -> SharedDetail:
         """Return what the cells share with the mean of the `adjacent` slices."""
-        beside = _spectra(adjacent, self._is_compared & _whole_cells(np.isfinite(adjacent)))
-        weights = _detail_weights()
+        beside = _spectra(adjacent, self._is_compared & _whole_cells(np.isfinite(adjacent)), self._dtype)
+        weights = _detail_weights().astype(self._dtype)
         return SharedDetail((self._before * beside) @ weights, (self._removed * beside) @ weights)
 
 
@@ -148,11 +152,11 @@ def _whole_cells(mask: NDArray[np.bool_]) -> NDArray[np.bool_]:
     return np.asarray(strips.all(2))
 
 
-def _spectra(image: NDArray[Any], is_valid: NDArray[np.bool_]) -> Floats:
+def _spectra(image: NDArray[Any], is_valid: NDArray[np.bool_], dtype: DTypeLike) -> Floats:
     """Return the coefficients (row, column, coefficient) of the valid cells, and 0 for the others."""
-    cells = _cells(image).swapaxes(1, 2).astype(np.float64, order="C")
+    cells = _cells(image).swapaxes(1, 2).astype(dtype, order="C")
     cells[~is_valid] = 0
-    basis = cosine_basis()
+    basis = cosine_basis().astype(dtype)
     # One large product would start the threads of BLAS, which compete with those that compare the slices.
     return np.asarray(basis @ cells @ basis.T.copy()).reshape(*is_valid.shape, CELL_SIDE**2)
 
@@ -167,7 +171,8 @@ def _gain(before: Floats, after: Floats, is_compared: NDArray[np.bool_]) -> floa
 
 def _noise_bound(squares: Floats, is_imaged: NDArray[np.bool_]) -> Floats:
     """Return the largest power (row, column, ring) that noise can have, given the squared coefficients."""
-    powers = np.maximum([squares @ half for half in _halves_of_bands()], np.finfo(np.float32).tiny)
+    halves = _halves_of_bands().astype(squares.dtype)
+    powers = np.maximum([squares @ half for half in halves], np.finfo(np.float32).tiny, dtype=np.float64)
     level = powers[..., RING_COUNT - 1, None].mean(0)
     has_noise = is_imaged & (level[..., 0] >= MIN_RELATIVE_LEVEL * np.quantile(level[is_imaged], 0.75))
 
@@ -193,8 +198,15 @@ def _plainest(powers: Floats, has_noise: NDArray[np.bool_]) -> Floats:
 
 def _pooled(cells: NDArray[Any]) -> Floats:
     """Return the weighted sum of each cell (row, column) and those around it."""
-    surroundings = sliding_window_view(np.pad(cells, 1, mode="symmetric"), (3, 3))
-    return np.asarray(surroundings @ np.array(POOLING_WEIGHTS) @ np.array(POOLING_WEIGHTS))
+    rows, columns = map(_pooling_matrix, cells.shape)
+    return np.asarray(rows @ cells @ columns.T)
+
+
+@cache
+def _pooling_matrix(length: int) -> Floats:
+    """Return the weights (pooled cell, cell) along an axis, which is mirrored at its ends."""
+    mirrored = np.pad(np.eye(length), ((1, 1), (0, 0)), mode="symmetric")
+    return np.asarray(sliding_window_view(mirrored, 3, axis=0) @ POOLING_WEIGHTS)
 
 
 def _noise_in(plainest: Floats) -> Floats:

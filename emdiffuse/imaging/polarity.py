@@ -49,4 +49,5 @@ def _ridge_polarity(image: NDArray[np.float32], sigma: float, inner_tissue: NDAr
     orders = ((2, 0), (0, 2), (1, 1))
     xx, yy, xy = (cv2.Sobel(smooth, ddepth=-1, dx=dx, dy=dy, ksize=1)[inner, inner] for dx, dy in orders)
     # OpenCV's `xy` is four times the mixed derivative, and the difference of the eigenvalues needs twice it.
-    return correlation(xx + yy, np.hypot(xx - yy, xy / 2), inner_tissue)
+    difference = cv2.magnitude((xx - yy).astype(np.float64), (xy / 2).astype(np.float64))
+    return correlation(xx + yy, np.asarray(difference, np.float64), inner_tissue)

@@ -342,7 +342,8 @@ def _read_cell_centres(array: Voxels, z: int, edges: list[NDArray[np.intp]]) -> 
         y = np.concatenate(rows[first : first + rows_per_band])
         box = (slice(z, z + 1), *(slice(int(lines[0]), int(lines[-1]) + 1) for lines in (y, x)))
         bands.append(np.asarray(array[box])[0].take(y - y[0], 0).take(x - x[0], 1))
-    return np.nan_to_num(np.concatenate(bands).astype(np.float32), posinf=0, neginf=0)
+    centres = np.concatenate(bands).astype(np.float32)
+    return centres if np.isfinite(centres).all() else np.nan_to_num(centres, posinf=0, neginf=0)
 
 
 def _diagonal_detail(cells: NDArray[Any], block: int) -> NDArray[np.float64]:

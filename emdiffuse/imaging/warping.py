@@ -155,6 +155,13 @@ def gaussian_blur(image: NDArray[np.floating], sigma: float) -> Image:
     return np.asarray(cv2.GaussianBlur(values, (0, 0), sigma, borderType=cv2.BORDER_REFLECT), np.float32)
 
 
+def precise_blur(image: NDArray[np.floating], sigma: float) -> NDArray[np.float64]:
+    """Return SciPy's `gaussian_filter` of an image (y, x) as float64, in a fraction of its time."""
+    side = 2 * int(4 * sigma + 0.5) + 1
+    values = np.ascontiguousarray(image, np.float64)
+    return np.asarray(cv2.GaussianBlur(values, (side, side), sigma, borderType=cv2.BORDER_REFLECT))
+
+
 def morphological_gradient(image: Image, side: int = 3) -> Image:
     """Return the range of the values in the square around each pixel: the morphological gradient."""
     return np.asarray(cv2.morphologyEx(image, cv2.MORPH_GRADIENT, np.ones((side, side), np.uint8)))

@@ -17,6 +17,7 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from emdiffuse.imaging.fill import fill_mask
+from emdiffuse.imaging.medians import median
 from emdiffuse.imaging.morphology import Mask, covered_fraction, dilate
 from emdiffuse.imaging.phase_correlation import (
     BAND_PASS_SIGMAS,
@@ -97,14 +98,14 @@ class SliceFeatures(NamedTuple):
 def slice_features(thumbnail: Image) -> SliceFeatures:
     """Compute the features of a thumbnail (y, x)."""
     padding = _padding(thumbnail)
-    median = float(np.median(thumbnail[~padding]))
+    level = float(median(thumbnail[~padding]))
     # The edge of the padding is the same in every slice, and must not make them look alike.
-    thumbnail = np.where(padding, 0, thumbnail - median)
+    thumbnail = np.where(padding, 0, thumbnail - level)
 
     # The band-pass filter is a difference of Gaussians.
     fine, broad = (_blur_without_padding(thumbnail, padding, sigma) for sigma in BAND_PASS_SIGMAS)
     texture = fine - broad
-    spread = MAD_TO_DEVIATION * float(np.median(np.abs(texture[~padding]))) or 1.0
+    spread = MAD_TO_DEVIATION * float(median(np.abs(texture[~padding]))) or 1.0
     texture = np.clip(texture, -TEXTURE_CLIP * spread, TEXTURE_CLIP * spread) / spread
 
     extent = float(np.sqrt(1 - padding.mean()))
@@ -112,7 +113,7 @@ def slice_features(thumbnail: Image) -> SliceFeatures:
     contrast = _cell_contrasts(fine, padding)
     coarse = gaussian_blur(thumbnail, COARSE_SIGMA)
     coarse -= coarse.mean(dtype=np.float64)
-    return SliceFeatures(texture, spectrum, contrast, extent, thumbnail, padding, median, coarse)
+    return SliceFeatures(texture, spectrum, contrast, extent, thumbnail, padding, level, coarse)
 
 
 def _blur_without_padding(thumbnail: Image, padding: Mask, sigma: float) -> Image:

@@ -11,6 +11,7 @@ from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from emdiffuse.imaging.kept_detail import CELL_SIDE, Detail
+from emdiffuse.imaging.medians import median
 from emdiffuse.imaging.polarity import BRIGHT_MEMBRANE_THRESHOLD, membrane_darkness
 from emdiffuse.imaging.resampling import block_means
 
@@ -69,6 +70,6 @@ def _is_stained(measured: NDArray[Any], is_compared: NDArray[np.bool_]) -> NDArr
     tissue = is_compared.repeat(CELL_SIDE, 0).repeat(CELL_SIDE, 1)
     image = measured[: tissue.shape[0], : tissue.shape[1]].astype(np.float32)
     sign = 1 if membrane_darkness(image, tissue) < BRIGHT_MEMBRANE_THRESHOLD else -1
-    stain = sign * (block_means(image, CELL_SIDE) - np.median(image[tissue])) / image[tissue].std()
+    stain = sign * (block_means(image, CELL_SIDE) - median(image[tissue])) / image[tissue].std()
     means = sliding_window_view(stain, (PATCH_CELLS, PATCH_CELLS)).mean((2, 3))
     return np.asarray(means > MIN_STAIN)

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
-from scipy.ndimage import gaussian_filter, laplace, maximum_filter, minimum_filter, uniform_filter
+from scipy.ndimage import laplace, maximum_filter, minimum_filter, uniform_filter
 
 from emdiffuse.core.boxes import slice_around
 from emdiffuse.evaluation.checks.second_scan import Image, ScanComparison, fine_structure
@@ -31,6 +31,7 @@ from emdiffuse.evaluation.checks.spectra import (
     find_lost_lattice,
     remove_lattices,
 )
+from emdiffuse.imaging.warping import precise_blur
 from emdiffuse.restoration.planning.probes import ProbeWindow
 
 NOISE_PATCH_SIDE = 16
@@ -112,10 +113,10 @@ def sample_noise(scan: Image, reference: Denoiser) -> NoiseSample:
     denoised = reference(scan)
     roughness = np.abs(laplace(scan))
     usable = _usable_mask(roughness)
-    noise_level = _noise_level(roughness, gaussian_filter(denoised, 1), usable)
+    noise_level = _noise_level(roughness, precise_blur(denoised, 1), usable)
 
     # Make more such noise from what the reference removes where the tissue has the least slope.
-    slope = gaussian_filter(np.hypot(*np.gradient(gaussian_filter(denoised, 1.5))), NOISE_PATCH_SIDE / 4)
+    slope = precise_blur(np.hypot(*np.gradient(precise_blur(denoised, 1.5))), NOISE_PATCH_SIDE / 4)
     slope[~usable] = np.inf
     # The noise is divided by its local level before the patches are shuffled, and multiplied by it after.
     noise = noise_level * _assemble_noise(
@@ -159,7 +160,7 @@ def measure_removal(
         ),
         unchanged=response(scan, noise),
         gaussians={
-            sigma: response(gaussian_filter(scan, sigma), gaussian_filter(noise, sigma))
+            sigma: response(precise_blur(scan, sigma), precise_blur(noise, sigma))
             for sigma in GAUSSIAN_SIGMAS
         },
         lattice=find_lost_lattice(scan, restored),

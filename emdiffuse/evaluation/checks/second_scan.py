@@ -12,9 +12,9 @@ from dataclasses import dataclass
 
 import numpy as np
 from numpy.typing import NDArray
-from scipy.ndimage import gaussian_filter
 
 from emdiffuse.evaluation.metrics.spectral import correlation_resolution, ring_sums, spectrum
+from emdiffuse.imaging.warping import precise_blur
 
 HIGH_PASS_SIGMA = 4.0
 """Standard deviation of the Gaussian that removes fine structure, in pixels."""
@@ -71,4 +71,4 @@ def scan_resolutions(scans: Sequence[ScanComparison]) -> tuple[float, float]:
 
 def fine_structure(image: Image) -> Image:
     """Return an image (y, x) without its coarse structure."""
-    return np.asarray(image - gaussian_filter(image, HIGH_PASS_SIGMA))
+    return image - precise_blur(image, HIGH_PASS_SIGMA)

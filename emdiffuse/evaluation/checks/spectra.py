@@ -123,13 +123,19 @@ def _peak_neighbourhoods(power: Image) -> NDArray[np.bool_]:
 def _peak_mask(power: Image) -> NDArray[np.bool_]:
     """Return the mask of a spectrum's isolated peaks, without the ridges of scan lines and stripes."""
     # A running median along each axis follows the ridges, but not the peaks. Spectra wrap around.
-    background = np.maximum(*(median_filter(power, size, mode="wrap") for size in ((1, 21), (21, 1))))
+    background = np.maximum(_median_along_rows(power), _median_along_rows(power.T).T)
     # Where the medians happen to be low, raise them to 0.7 times the local mean power with its peaks clipped.
     local_mean = gaussian_filter(np.minimum(power, 4 * background), sigma=6, mode="wrap")
     background = np.maximum(background, local_mean * 0.7)
     return np.asarray(
         (power > MIN_PEAK_RATIO * background) & (_frequencies(power.shape) > 1 / LONGEST_PERIOD)
     )
+
+
+def _median_along_rows(power: Image, radius: int = 10) -> Image:
+    """Return the running median of each row, which wraps around; SciPy is fast only for a single line."""
+    padded = np.pad(power, ((0, 0), (radius, radius)), mode="wrap")
+    return np.asarray(median_filter(padded.ravel(), 2 * radius + 1)).reshape(padded.shape)[:, radius:-radius]
 
 
 def _frequencies(shape: tuple[int, ...]) -> Image:

@@ -11,9 +11,9 @@ from math import log10
 from typing import NamedTuple
 
 import numpy as np
-from scipy.ndimage import gaussian_filter
 
 from emdiffuse.imaging.tuning import best_sigmas
+from emdiffuse.imaging.warping import precise_blur
 from emdiffuse.models.neighbours.bands import FloatArray
 from emdiffuse.models.neighbours.fusion import GAIN_RAMP_DB
 from emdiffuse.models.neighbours.risk import StackDenoiser, error_estimator
@@ -67,7 +67,7 @@ def _total_error(estimators: Sequence[ErrorEstimator], method: StackDenoiser) ->
 def _gaussian_denoise(in_plane: float, along_z: float, stack: FloatArray) -> FloatArray:
     """Return the first slice of a stack after a Gaussian filter with the sigmas `in_plane` and `along_z`."""
     distances = (np.arange(len(stack)) + 1) // 2  # 0, 1, 1, 2, 2, ...
-    # Give all slices the mean brightness of the first.
-    centred = stack - stack.mean(axis=(1, 2), keepdims=True) + stack[0].mean()
-    average = np.average(centred, axis=0, weights=np.exp(-0.5 * (distances / max(along_z, 0.01)) ** 2))
-    return np.asarray(gaussian_filter(average, in_plane))
+    weights = np.exp(-0.5 * (distances / max(along_z, 0.01)) ** 2)
+    average = np.einsum("z,zyx->yx", weights / weights.sum(), stack)
+    average += stack[0].mean() - average.mean()  # as if all slices had the brightness of the first
+    return precise_blur(average, in_plane)

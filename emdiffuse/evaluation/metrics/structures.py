@@ -16,7 +16,7 @@ from typing import Any
 import cv2
 import numpy as np
 from numpy.typing import NDArray
-from scipy.ndimage import gaussian_filter
+from scipy.ndimage import gaussian_filter, gaussian_filter1d
 
 from emdiffuse.evaluation.blocks import EvaluationBlock
 from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, safe_divide
@@ -62,8 +62,14 @@ def membrane_overlap(plane: NDArray[Any], reference: NDArray[Any]) -> float:
 
 def _ridge_strength(values: NDArray[np.float32], sigma: float) -> NDArray[np.float32]:
     """Return the strength of dark ridges: the larger eigenvalue of the Hessian, where it is positive."""
-    yy, yx, xx = (gaussian_filter(values, sigma, order) for order in ((2, 0), (1, 1), (0, 2)))
-    return np.asarray(np.maximum((yy + xx) / 2 + np.sqrt((yy - xx) ** 2 / 4 + yx**2), 0))
+    # SciPy's kernels for the derivatives of a Gaussian are applied by OpenCV, which is several times as fast.
+    impulse = np.pad([1.0], int(4 * sigma + 0.5))
+    kernels = [gaussian_filter1d(impulse, sigma, order=order, mode="constant")[::-1] for order in range(3)]
+    yy, yx, xx = (
+        cv2.sepFilter2D(values, cv2.CV_64F, kernels[x], kernels[y], borderType=cv2.BORDER_REFLECT)
+        for y, x in ((2, 0), (1, 1), (0, 2))
+    )
+    return np.asarray(np.maximum((yy + xx) / 2 + np.sqrt((yy - xx) ** 2 / 4 + yx**2), 0), np.float32)
 
 
 def _membrane_mask(values: NDArray[np.float32], voxel: float) -> Mask:

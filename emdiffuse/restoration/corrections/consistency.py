@@ -9,6 +9,8 @@ which vanishes at its borders, then restores the section's average. A residual t
 sections, and no further.
 """
 
+from functools import lru_cache
+
 import numpy as np
 from numpy.typing import NDArray
 
@@ -26,6 +28,7 @@ def affected_output_slices(grid: SliceGrid, real: int) -> range:
     return range(start, last + len(weights))
 
 
+@lru_cache(64)  # every tile asks for those of the slices around its gap
 def smooth_profile(grid: SliceGrid, real: int) -> ResidualProfile:
     """Return a profile without steps that averages to 1 in a real slice, and to 0 in the adjacent ones."""
     adjacent = _with_adjacent(grid, real)
@@ -45,6 +48,7 @@ def smooth_profile(grid: SliceGrid, real: int) -> ResidualProfile:
         parabola = weights * position * (1 - position)
         shortfall = average - np.sum(weights * linear[section])
         fractions[section] += shortfall * parabola / np.sum(weights * parabola)
+    fractions.flags.writeable = False
     return affected.start, fractions
 
 

@@ -114,3 +114,11 @@ def test_linear_warp_agrees_with_scipy_and_repeats_the_edge():
     positions = shifted(IMAGE.shape, 1.25, -2.5)
     expected = ndimage.map_coordinates(IMAGE, positions, order=1, mode="nearest")
     assert_allclose(warp(IMAGE, positions, cubic=False), expected, atol=1e-3)
+
+
+@pytest.mark.parametrize("sigma", [0, 0.7, 4])
+@pytest.mark.parametrize("shape", [(40, 50), (3, 7)])
+def test_precise_blur_agrees_with_scipy_far_from_zero(shape, sigma):
+    image = np.random.default_rng(0).normal(1e6, 1, shape)
+    expected = ndimage.gaussian_filter(image, sigma)
+    assert_allclose(warping.precise_blur(image, sigma), expected, rtol=0, atol=1e-6)
