@@ -154,8 +154,8 @@ def migrate_export(marker: Path) -> None:
 
 def _keep_recipient(marker: Path, folder: Path) -> None:
     """Record the group of a dataset, which 0.9.0 stored only as the `folder` of its export."""
-    is_withdrawn = folder.match(layout.withdrawn_folder(layout.RESULTS))
-    if is_withdrawn or folder.match(layout.delivery_folder(layout.RESULTS, "*")):
+    is_withdrawn = folder.match(layout.withdrawn_folder(layout.RESULTS).as_posix())
+    if is_withdrawn or folder.match(layout.delivery_folder(layout.RESULTS, "*").as_posix()):
         file = layout.recipient(marker.parents[3], marker.parts[-3])
         if not file.exists():
             write_atomically(file, UNKNOWN_RECIPIENT if is_withdrawn else folder.name)
