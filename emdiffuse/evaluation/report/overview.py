@@ -102,11 +102,11 @@ class RestorationRow:
         comparison = self.comparison
         if comparison is None:
             return ""
+        concerned = comparison.wiped if self.loss else comparison.unjudged
+        slices = describe_slices(concerned.tolist()) if len(comparison.kept) > 1 else "this image"
         if self.loss:
-            slices = describe_slices(comparison.wiped.tolist())
             sentence = f"The result has lost more than noise in {slices}, so rely on the raw data there."
-        elif len(comparison.unjudged):
-            slices = describe_slices(comparison.unjudged.tolist())
+        elif comparison.is_doubtful:
             sentence = f"In {slices}, noise and fine detail are hard to tell apart; compare them by eye."
         elif self.warnings:
             return ""

@@ -1,7 +1,6 @@
 """What the pages say about each restoration."""
 
 from dataclasses import asdict
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -10,6 +9,7 @@ from reporting import CONFIG
 from emdiffuse.config import Config
 from emdiffuse.config.settings import parse
 from emdiffuse.decision.record import ModelChoice
+from emdiffuse.evaluation.own_result import ResultComparison
 from emdiffuse.evaluation.report.captions import restoration_name
 from emdiffuse.evaluation.report.overview import RestorationRow, urgent_first
 from emdiffuse.evaluation.verdict import Gain
@@ -19,7 +19,17 @@ PROJECT = parse(Config, CONFIG)
 ITEM = PROJECT.restorations[0]
 BETTER, WORSE = Gain("PSNR", "", 2, 1, 3), Gain("PSNR", "", -2, -3, -1)
 BLANK, NOISY = Finding(kind="blank", first=1, last=2), Finding(kind="noisy", first=4, last=4)
-LOSS = SimpleNamespace(warning="Detail is lost.", wiped=np.array([2, 3]), extent="")
+
+
+def compared(slices=6, wiped=(), unjudged=()):
+    kept = np.ones(slices)
+    warning = "Detail is lost." if wiped else ""
+    return ResultComparison(
+        kept, kept, np.array(wiped), np.zeros((2, 1, 1)), "", warning, np.array(unjudged), 1
+    )
+
+
+LOSS = compared(wiped=[2, 3])
 
 
 def row(result=None, **keys):
@@ -28,14 +38,14 @@ def row(result=None, **keys):
 
 @pytest.mark.parametrize("unjudged", [[], [4]])
 def test_verdict_in_the_terminal_repeats_a_doubt_about_the_detail(unjudged):
-    comparison = SimpleNamespace(warning="", is_doubtful=unjudged, unjudged=np.array(unjudged), extent="")
+    comparison = compared(unjudged=unjudged)
     shown = row({"comparisons": [asdict(BETTER)]}, comparison=comparison)
     assert ("slice 4" in " ".join(shown.notes)) == (shown.verdict.mark != "better") == bool(unjudged)
 
 
 @pytest.mark.parametrize("warnings", [[], ["It may do harm."]])
 def test_no_all_clear_stands_beside_a_warning(warnings):
-    comparison = SimpleNamespace(warning="", is_doubtful=False, unjudged=[], extent="")
+    comparison = compared()
     choice = ModelChoice(trained="net", fallback="other", use_trained=True, reason="it shows no new fault")
     shown = row({"comparisons": [asdict(BETTER)]}, comparison=comparison, choices=[choice], warnings=warnings)
     all_clears = [shown.verdict.mark == "better", bool(shown.kept_detail), bool(shown.training_verdicts)]
@@ -48,6 +58,10 @@ def test_loss_of_detail_outweighs_a_gain_and_names_its_slices():
     assert (sound.gain, sound.warns) == ("+2.00 dB", False)
     assert (wiped.gain, wiped.warns, wiped.verdict.headline) == ("", True, "Erases measured detail")
     assert "slices 2-3" in wiped.kept_detail
+
+
+def test_single_image_is_not_called_a_slice():
+    assert "this image" in row(comparison=compared(slices=1, unjudged=[0])).kept_detail
 
 
 def test_warnings_come_first_and_then_open_findings():
