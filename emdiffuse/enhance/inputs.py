@@ -70,6 +70,7 @@ from emdiffuse.runtime.paths import without_folders
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.context import require_several_slices
 from emdiffuse.stores.facts import VolumeMetadata
+from emdiffuse.stores.header import LazyVolume
 from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.provenance import Provenance, digest, stage_provenance
 from emdiffuse.stores.volume import Volume
@@ -216,6 +217,12 @@ class OpenedInput:
         if method := self.decision.alignment:
             return canonical._replace(source=self._aligned(canonical, method))
         return canonical
+
+    def take_alignment_of(self, lazy: LazyVolume) -> None:
+        """Take the aligned slices of the same restoration on demand, unless the files have changed since."""
+        is_unchanged = lazy.header.made.hash == source_fingerprint(self.raw).hash
+        if self.decision.alignment and is_unchanged and isinstance(lazy, SourceVolume):
+            self.canonical = CanonicalSource(lazy.source, lazy.voxel_size, is_turned=not self.raw.upright)
 
     def _aligned(self, canonical: CanonicalSource, method: str) -> Source:
         """Return slices that are screened for defects, and aligned."""

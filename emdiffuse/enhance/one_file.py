@@ -110,7 +110,7 @@ def enhance(
     * uncertainty: where any uncertainty map is written; by default next to the output.
     * model: the model if it is already loaded, which saves loading it again.
     * overwrite: whether to replace an existing file that is not an earlier result of the same input and task.
-    * computed: the same restoration on demand, whose tiles are reused.
+    * computed: the same restoration on demand, whose alignment and tiles are reused.
     * format: by default that of the extension.
     * dry_run: write nothing, but list the steps, refuse what the run would refuse, describe the result, and
       return its forecast.
@@ -145,6 +145,8 @@ def enhance(
             restoration = _result_in_memory(data, model)
         else:
             reusable = None if is_screened_in_parts(data.raw) else computed
+            if reusable and not data.bottom_up:  # its alignment has stated a crop for upright rows
+                data.take_alignment_of(reusable.source)
             restoration = stored_result(data, outputs, model, reusable)
         with restoration as result:
             plan = result.plan

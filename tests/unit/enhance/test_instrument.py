@@ -217,3 +217,24 @@ def test_any_factor_gives_cubic_voxels_at_the_right_depth(factor, thickness):
 def test_displaced_slices_that_are_not_to_be_aligned_are_restored_with_a_warning(displaced):
     options = ("--model", "linear", "--instrument", "serial-sections", "--no-align")
     assert "the slices are not aligned" in run("enhance", displaced, *options)
+
+
+@pytest.mark.slow
+def test_saving_repeats_the_alignment_only_if_the_file_has_changed(displaced, specimen, tmp_path, caplog):
+    caplog.set_level("INFO")
+    restored = emdiffuse.restore(displaced, "linear", instrument="serial-sections")
+    assert "crop" in caplog.text, "the alignment states what all slices cover"
+    caplog.clear()
+    restored.save(tmp_path / "saved.tif")
+    assert "crop" not in caplog.text
+    run(
+        "enhance", displaced, tmp_path / "written.tif", "--model", "linear", "--instrument", "serial-sections"
+    )
+    np.testing.assert_array_equal(
+        *(tifffile.imread(tmp_path / name) for name in ("saved.tif", "written.tif"))
+    )
+
+    save(displaced, specimen[1:25:4], 40)
+    restored.save(tmp_path / "changed.tif")
+    expected = emdiffuse.restore(displaced, "linear", instrument="serial-sections")
+    np.testing.assert_array_equal(tifffile.imread(tmp_path / "changed.tif"), expected)
