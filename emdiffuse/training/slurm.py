@@ -55,6 +55,17 @@ def nodes_down(nodes: str) -> list[str]:
     return sorted(node for node, state in states.items() if state.startswith("down") or state[-1] == "*")
 
 
+def loss_reason(state: JobState) -> str:
+    """Return how the cluster has ended a job, or "" if the fault may be the job's own."""
+    # A task that is preempted while it starts cannot requeue its job, which then fails.
+    if state.state == "PREEMPTED" or (state.state == "FAILED" and state.preempted):
+        return END_STATE_REASONS["PREEMPTED"]
+    if state.state in ("NODE_FAIL", "BOOT_FAIL"):
+        return END_STATE_REASONS[state.state]
+    lost = nodes_down(state.nodes) if state.nodes else []  # its other tasks may notice that before SLURM does
+    return f"its node {', '.join(lost)} was lost" if lost else ""
+
+
 def failure_reason(state: JobState | None) -> str | None:
     """Return why a job without a result has ended, or else None."""
     if state is None:

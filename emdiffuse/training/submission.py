@@ -17,12 +17,12 @@ import signal
 import sys
 import time
 from contextlib import closing
-from dataclasses import dataclass, field, replace
-from typing import Any, NoReturn
+from dataclasses import replace
+from typing import Any
 
 from pydantic import Field
 
-from emdiffuse.config.settings import Section, added_field
+from emdiffuse.config.settings import Section
 from emdiffuse.models.unfinished import resuming_advice
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
 from emdiffuse.runtime.extras import require
@@ -32,7 +32,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.slurm.jobs import JobState, query_job
 from emdiffuse.runtime.slurm.requests import JobRequest
 from emdiffuse.runtime.slurm.temporary import wait_for_controller
-from emdiffuse.runtime.slurm.watch import NOT_REQUEUED_MESSAGE, STUCK_MINUTES, StuckJobMonitor
+from emdiffuse.runtime.slurm.watch import STUCK_MINUTES, StuckJobMonitor
 from emdiffuse.runtime.slurm.wrapping import SlurmWrappers
 from emdiffuse.training import slurm
 from emdiffuse.training.checkpoints import saved_steps, training_lock
@@ -43,9 +43,8 @@ POLL_SECONDS = 10.0
 """Longest time between two queries to SLURM."""
 GRACE_SECONDS = 15.0
 """Time that a result may take to appear on a shared file system after its job has ended."""
-NODE_FAILURES = ("NODE_FAIL", "BOOT_FAIL")
-MAX_NODE_LOSSES_WITHOUT_PROGRESS = 3
-"""Jobs in a row that may lose a node without having saved a new state."""
+MAX_LOSSES_WITHOUT_PROGRESS = 3
+"""Jobs in a row that may be lost without having saved a new state."""
 FIXED_SBATCH_OPTIONS = (
     "JOB_NAME",
     "TIMELIMIT",
@@ -59,46 +58,24 @@ FIXED_SBATCH_OPTIONS = (
 """Options of sbatch that every training job sets, by the names of their environment variables."""
 
 
-class Preempted(LaunchError):
-    """Raised if a job is preempted and SLURM does not requeue it."""
+class JobLost(LaunchError):
+    """Raised if a job is preempted or loses a node, and SLURM does not requeue it."""
 
 
-class NodeLost(LaunchError):
-    """Raised if a job has lost a node and SLURM does not requeue it."""
+class Resources(Section, JobRequest):
+    """The request of a training job, which requeues itself at its time limit.
 
+    * requeue: whether SLURM may requeue the job.
+    * requeues: the most requeues; by default any number, as long as the training advances.
+    * stuck_minutes: the time after which a job that cannot start is cancelled; 0 is never.
+    """
 
-class Resources(Section):
-    """Resources of a SLURM job."""
-
-    partition: str | None = Field(None, description="Partition.")
-    account: str | None = Field(None, description="Account to charge.")
-    cluster: str | None = added_field(None, description="Cluster, at a site with several.")
-    reservation: str | None = added_field(None, description="Reservation.")
-    exclude: str | None = added_field(None, description="Nodes to avoid.")
-    gres: str | None = added_field(None, description="Generic resources per node; they may include the GPUs.")
-    qos: str | None = Field(None, description="Quality of service.")
-    constraint: str | None = Field(None, description="Required features of the nodes.")
-    nodes: int = Field(1, ge=1, description="Nodes.")
-    gpus: int = Field(0, ge=0, description="GPUs per node, with one process each.")
-    gpu_model: str | None = Field(None, description="Type of GPU.")
-    extra: str = Field(
-        "", description="Further options of sbatch, such as `--mail-type=END --reservation=em`."
-    )
-    cpus: int = Field(1, ge=0, description="Cores per process; 0 leaves them to SLURM.")
-    memory_mb: int = Field(4000, ge=0, description="Memory per node, in MB; 0 requests none.")
-    memory_mb_per_cpu: int | None = added_field(
-        None, ge=1, description="Memory per core, instead of `memory_mb`."
-    )
-    minutes: int = Field(60, ge=1, description="Time limit, at which the job requeues itself.")
-    requeue: bool = added_field(True, description="Whether SLURM may requeue the job.")
-    requeues: int | None = Field(
-        None,
-        ge=0,
-        description="Maximum number of requeues; by default any, as long as the training advances.",
-    )
-    stuck_minutes: int = added_field(
-        STUCK_MINUTES, ge=0, description="Time after which a job that cannot start is cancelled; 0 is never."
-    )
+    memory_mb: int = Field(4000, ge=0)
+    minutes: int = Field(60, ge=1)
+    is_training: bool = True
+    requeue: bool = True
+    requeues: int | None = Field(None, ge=0)
+    stuck_minutes: int = Field(STUCK_MINUTES, ge=0)
 
     def request(self) -> dict[str, Any]:
         """Return the values that a job cannot change once it is submitted."""
@@ -120,21 +97,17 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
         os.environ["SLURM_CLUSTERS"] = resources.cluster
     with catch_signals(signal.SIGINT, signal.SIGTERM) as stop:
         attempts = 2  # resubmit once if the job ends without leaving the model
-        node_losses: list[object] = []  # the saved steps at each lost node
+        losses: list[object] = []  # the saved steps at each lost job
         while attempts:
             job, is_new = _submit_when_accepted(work, resources, stop)
             log = JobLog(JobPaths(work.run / "slurm", job, 0).stdout, is_new)
             try:
                 _follow_job(job, work, log, stop, resources.stuck_minutes)
                 attempts -= 1
-            except Preempted as preempted:
-                logger.warning("%s; submitting it again, to resume", preempted)
-                continue
-            except NodeLost as lost:
-                node_losses.append(saved_steps(work.run))
-                _check_node_losses(lost, node_losses, resources.requeues)
+            except JobLost as lost:
+                losses.append(saved_steps(work.run))
+                _check_losses(lost, losses, resources.requeues)
                 logger.warning("%s; submitting it again, to resume", lost)
-                continue
             finally:
                 log.drain()
             if work.is_finished():
@@ -142,12 +115,12 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
     raise LaunchError(f"job {job} ({work.job_name}) completed but left no {work.experiment / 'best'}")
 
 
-def _check_node_losses(lost: NodeLost, node_losses: list[object], limit: int | None) -> None:
-    """Raise an error if a run loses more nodes than the user's `limit`, or keeps losing them at one step."""
-    if limit is not None and len(node_losses) > limit:
+def _check_losses(lost: JobLost, losses: list[object], limit: int | None) -> None:
+    """Raise an error if a run loses more jobs than the user's `limit`, or keeps losing them at one step."""
+    if limit is not None and len(losses) > limit:
         raise LaunchError(f"{lost}, and `requeues` allows no further job; start again to resume")
-    if node_losses.count(node_losses[-1]) > MAX_NODE_LOSSES_WITHOUT_PROGRESS:
-        raise LaunchError(f"{lost}, as were others before it advanced; check the nodes, and start again")
+    if losses.count(losses[-1]) > MAX_LOSSES_WITHOUT_PROGRESS:
+        raise LaunchError(f"{lost}, as were others before it advanced; start again, or change its partition")
 
 
 def _submit_when_accepted(work: TrainingJob, resources: Resources, stop: StopRequest) -> tuple[str, bool]:
@@ -212,8 +185,7 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
     import submitit
     from submitit.core.utils import FailedJobError
 
-    values = resources.model_dump(exclude={"requeue", "requeues", "stuck_minutes"}, exclude_none=True)
-    options = JobRequest(**values, is_training=True).options()
+    options = resources.options()
     options["export"] = "ALL"  # whatever the site's default is, as for the other jobs
     options["requeue" if resources.requeue else "no-requeue"] = True
     cpus = resources.cpus
@@ -249,71 +221,28 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
             raise LaunchError(f"{work.job_name}: sbatch refused the job: {reason}") from None
 
 
-@dataclass
-class _JobMonitor:
-    """Tracks a job between queries; `poll` raises an error once the job can no longer finish."""
+def _check_job(
+    job: str, label: str, log: JobLog, watch: StuckJobMonitor, stuck_minutes: int, now: float
+) -> None:
+    """Ask SLURM about a job, and raise an error once it can no longer finish; `now` is the monotonic time."""
+    try:
+        state = query_job(job)
+    except LaunchError as error:
+        logger.warning("%s", error)
+        return
+    seconds = watch.seconds_in_situation(job, (state.state, state.reason) if state else None, now)
+    if state and not seconds:  # the state has just changed
+        _log_state(label, state)
+    if state and (cause := watch.cancellation_reason(state, seconds, stuck_minutes)):
+        slurm.cancel(job)
+        raise LaunchError(f"{label}: it {cause} for the rule `train`, and start again")
 
-    job: str
-    label: str
-    log: JobLog
-    stuck_minutes: int
-    _watch: StuckJobMonitor = field(default_factory=lambda: StuckJobMonitor(logger.warning))
-    _last_running_state: JobState | None = None  # the last state in which it had nodes
-
-    def poll(self, now: float) -> None:
-        """Ask SLURM for the state of the job, at a time of the monotonic clock."""
-        try:
-            state = query_job(self.job)
-        except LaunchError as error:
-            logger.warning("%s", error)
-            return
-        condition = (state.state, state.reason) if state else None
-        seconds = self._watch.seconds_in_situation(self.job, condition, now)
-        if state:
-            if not seconds:  # the state has just changed
-                _log_state(self.label, state)
-            self._follow_nodes(state)
-            if cause := self._watch.cancellation_reason(state, seconds, self.stuck_minutes):
-                self._fail(f"it {cause} for the rule `train`, and start again")
-
-        reason = slurm.failure_reason(state)
-        if not reason or seconds <= GRACE_SECONDS:
-            return
-        if state and _was_preempted(state):
-            raise Preempted(f"{self.label}: it {NOT_REQUEUED_MESSAGE}")
-        # Its tasks may have been reported dead before the node was.
-        loss = self._lost_nodes_message()
-        if not loss and state and state.state in NODE_FAILURES:
-            loss = reason
-        if loss:
-            raise NodeLost(f"{self.label}: {loss}")
-        self._fail(f"{reason}; its log is {self.log.path}" if self.log.path.exists() else reason)
-
-    def _follow_nodes(self, state: JobState) -> None:
-        """Remember where the job runs, and say if it was requeued because one of those nodes was lost."""
-        if self._last_running_state and (
-            state.state == "PENDING" or state.restarts > self._last_running_state.restarts
-        ):
-            if loss := self._lost_nodes_message():
-                self._watch.warn_once(f"{self.label}: {loss}; attempt {state.restarts + 1} will resume")
-            self._last_running_state = None
-        if state.nodes:
-            self._last_running_state = state
-
-    def _lost_nodes_message(self) -> str:
-        """Return which of the job's latest nodes are lost, or "" if none is."""
-        lost = slurm.nodes_down(self._last_running_state.nodes) if self._last_running_state else []
-        return f"its node {', '.join(lost)} was lost" if lost else ""
-
-    def _fail(self, reason: str) -> NoReturn:
-        slurm.cancel(self.job)
-        raise LaunchError(f"{self.label}: {reason}")
-
-
-def _was_preempted(state: JobState) -> bool:
-    if state.state == "FAILED":  # a task that is preempted while it starts cannot requeue its job
-        return state.preempted
-    return state.state == "PREEMPTED"
+    reason = slurm.failure_reason(state)
+    if not reason or seconds <= GRACE_SECONDS:
+        return
+    if state and (loss := slurm.loss_reason(state)):
+        raise JobLost(f"{label}: {loss}")
+    raise LaunchError(f"{label}: {reason}" + (f"; its log is {log.path}" if log.path.exists() else ""))
 
 
 def _follow_job(job: str, work: TrainingJob, log: JobLog, stop: StopRequest, stuck_minutes: int) -> None:
@@ -322,7 +251,7 @@ def _follow_job(job: str, work: TrainingJob, log: JobLog, stop: StopRequest, stu
 
     label = f"job {job} ({work.job_name})"
     result = JobPaths(work.run / "slurm", job, 0).result_pickle
-    monitor = _JobMonitor(job, label, log, stuck_minutes)
+    watch = StuckJobMonitor(logger.warning)
     start_time = time.monotonic()
     last_poll = -POLL_SECONDS
     while not result.exists():
@@ -340,7 +269,7 @@ def _follow_job(job: str, work: TrainingJob, log: JobLog, stop: StopRequest, stu
         interval = min(1 + (now - start_time) / 20, POLL_SECONDS)
         if now - last_poll > interval:
             last_poll = now
-            monitor.poll(now)
+            _check_job(job, label, log, watch, stuck_minutes, now)
         time.sleep(0.5)
     outcome, value = pickle_load(result)
     if outcome == "error":

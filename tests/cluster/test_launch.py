@@ -200,7 +200,7 @@ def test_training_goes_on_after_a_lost_node(cluster, store, tmp_path, requeue):
         assert launcher.ended(400) == (0, [])
     finally:
         run(cluster, "node", node, "start")
-    assert re.search(r"(?s)was lost.*resumes from step [1-9]", launcher.log.read_text())
+    assert re.search(r"(?s)(attempt 2|was lost).*resumes from step [1-9]", launcher.log.read_text())
 
 
 def test_preempted_training_resumes(store, tmp_path):

@@ -233,6 +233,7 @@ class MainProcessListener(EventListener):
         """Notice Ctrl-C or SIGTERM, which Snakemake only mentions in a message. This is a logging filter."""
         if str(record.msg).startswith(STOP_MESSAGES):
             self._is_stopped = True
+            self._queue.stop_submitting()
             with suppress(OSError):  # after SIGTERM, Snakemake would wait for the whole of each batch
                 for number in self._running.copy():
                     stop_batch(self._members[number][0].group)
@@ -344,11 +345,7 @@ class MainProcessListener(EventListener):
         if not unfinished or any(job.is_stuck for job in self._members[record.jobid]):
             return
         job, *others = unfinished
-        message = record.rule_msg or ""
-        refusal = re.search(r"sbatch failed\. The error message was '(.*?)'\.\n", message, re.DOTALL)
-        self.run.record.update(
-            [job], state="failed", reason=job.cause_of_failure(message, refusal[1] if refusal else "")
-        )
+        self.run.record.update([job], state="failed", reason=job.cause_of_failure(record.rule_msg or ""))
         self.run.record.update(others, state="waiting")
 
     def _watch_jobs(self) -> None:

@@ -9,8 +9,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from emdiffuse.runtime.slurm import commands, temporary
-from emdiffuse.runtime.slurm.wrapping import ANSWERS_FILE, NOTES_VARIABLE, OWNER_VARIABLE, WAITING_FOLDER
+from emdiffuse.runtime.slurm import commands, temporary, wrapping
 
 SOUND_STATES = "PENDING,CONFIGURING,RUNNING,SUSPENDED,COMPLETING,COMPLETED"
 """The states of a job that has not failed."""
@@ -22,8 +21,8 @@ class Submission:
     def __init__(self, arguments: list[str], script: bytes | None) -> None:
         self._arguments = arguments
         self._script = script
-        self._notes = Path(os.environ[NOTES_VARIABLE])
-        self._note = self._notes / WAITING_FOLDER / str(os.getpid())
+        self._notes = Path(os.environ[wrapping.NOTES_VARIABLE])
+        self._note = self._notes / wrapping.WAITING_FOLDER / str(os.getpid())
         self._pause = temporary.MIN_PAUSE_SECONDS
         parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
         for name in ("--job-name", "--comment", "--clusters"):
@@ -53,7 +52,7 @@ class Submission:
 
     def record(self, answer: bytes) -> None:
         """Note the answer to a submission, so that a later one does not take this job for its own."""
-        with (self._notes / ANSWERS_FILE).open("ab") as file:
+        with (self._notes / wrapping.ANSWERS_FILE).open("ab") as file:
             file.write(answer.replace(b";", b" "))  # a semicolon precedes the name of the cluster
 
     def _find_accepted_job(self, error: str) -> str:
@@ -88,15 +87,14 @@ class Submission:
         rows = commands.parse_table(process.stdout, ("job", "identity"))
         jobs = [row["job"] for row in rows if row["identity"] == identity]
         numbers = [job.partition("_")[0] for job in jobs]  # without the indices of an array
-        recorded = (self._notes / ANSWERS_FILE).read_text(encoding="utf-8", errors="replace").split()
-        return [number for number in numbers if number not in recorded]
+        return [number for number in numbers if number not in wrapping.answered_words()]
 
     def _wait(self, error: str) -> None:
         """Tell the run why the job waits, and pause. Raises OSError if the run has been stopped or killed."""
         for _ in range(self._pause):
             self._note.write_text(error, encoding="utf-8")
             time.sleep(1)
-            os.kill(int(os.environ[OWNER_VARIABLE]), 0)
+            os.kill(int(os.environ[wrapping.OWNER_VARIABLE]), 0)
         self._note.parent.stat()
         self._pause = min(self._pause + 1, temporary.MAX_PAUSE_SECONDS)
 

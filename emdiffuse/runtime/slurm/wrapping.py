@@ -29,6 +29,13 @@ ANSWERS_FILE = "answers"
 """The note with the answers of sbatch, and so with the numbers of the jobs that the run knows."""
 
 
+def answered_words() -> list[str]:
+    """Return the words of sbatch's answers in this run, among which are the numbers of its jobs."""
+    with suppress(KeyError, FileNotFoundError):  # the run has ended
+        return Path(os.environ[NOTES_VARIABLE], ANSWERS_FILE).read_text("utf-8", errors="replace").split()
+    return []
+
+
 class SlurmWrappers:
     """Wraps SLURM's commands for the programs that this process starts, until it is closed.
 

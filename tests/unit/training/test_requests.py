@@ -55,7 +55,8 @@ def submit(refused, tmp_path):
     """A function that returns the options that sbatch gets for some resources and settings."""
 
     def options(resources, settings):
-        given = {"gpu": 1, "mem_mb": 1000, "runtime": 60, "slurm_account": "lab", "_cores": 2} | resources
+        given = {"gpu": 1, "mem_mb": 1000, "runtime": 60, "slurm_account": "lab", "_cores": 2}
+        given |= {"launcher": "submitit", **resources}
         refused(submission.Resources(**sbatch.training_request(given, settings)))
         return re.findall(r"#SBATCH (.*)", (tmp_path / "script").read_text())
 

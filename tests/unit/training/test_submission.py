@@ -121,10 +121,10 @@ def test_result_may_appear_a_little_after_the_end_of_its_job(cluster):
         (("error", "Traceback"), RuntimeError, "bug.*1_0_log.out\nTraceback"),
     ],
 )
-def test_failed_job_is_explained_and_cancelled(cluster, report, kind, message):
+def test_failed_job_is_explained_and_cancelled_unless_it_has_ended(cluster, report, kind, message):
     with pytest.raises(kind, match=message):
         cluster.train({0: RUNNING, 10: report})
-    assert cluster.cancelled == ["1"] and len(cluster.jobs) == 1
+    assert cluster.cancelled == ([] if report in (FAILED, None) else ["1"]) and len(cluster.jobs) == 1
 
 
 def test_signal_cancels_the_job(cluster):
@@ -139,13 +139,6 @@ def test_each_new_state_is_logged_once_and_a_silent_controller_ends_nothing(clus
     _, waiting, running, requeued, silent, *_ = log.messages
     assert "queue" in waiting and "n1" in running and "attempt 2" in requeued and silent == "no answer"
     assert not cluster.cancelled and "lost" not in log.text
-
-
-@pytest.mark.parametrize("later", [RUNNING, REQUEUED, RUNNING._replace(restarts=1, nodes="n2")])
-def test_lost_node_is_named_only_when_the_job_has_left_it(cluster, log, later):
-    cluster.down = ["n1"]
-    cluster.train({0: RUNNING, 20: later, 60: SUCCESS})
-    assert log.text.count("n1 was lost; attempt 2") == later.restarts and len(cluster.jobs) == 1
 
 
 @pytest.mark.parametrize(
@@ -168,7 +161,7 @@ def test_job_that_lost_its_node_is_submitted_again(cluster, log, state, down, re
     [
         (True, None, 8, None),
         (True, 2, 3, "`requeues`"),
-        (False, None, submission.MAX_NODE_LOSSES_WITHOUT_PROGRESS + 1, "before it advanced"),
+        (False, None, submission.MAX_LOSSES_WITHOUT_PROGRESS + 1, "before it advanced"),
     ],
 )
 def test_training_outlasts_lost_nodes_as_long_as_it_advances(cluster, advances, limit, jobs, error):

@@ -112,7 +112,7 @@ class Batching:
 
     def _may_batch(self, rule: str) -> bool:
         name = self.run.name_of(rule)
-        own = self.invocation.set_resources.get(name, {})
+        own = self.scheduling.destinations.own(rule)
         threads = self.invocation.set_threads.get(name, "1")
         has_own_time = "runtime" in own or "mem" in own or not own.get("mem_mb", "0").isdecimal()
         varies = not threads.isdecimal() or any(

@@ -66,7 +66,7 @@ class JobDestinations:
 
     def given(self, rule: str) -> dict[str, str]:
         """Return the resources that the profile gives to a rule."""
-        return resources_of_rule(rule, self.invocation.default_resources, self._own(rule))
+        return resources_of_rule(rule, self.invocation.default_resources, self.own(rule))
 
     def stated_request(self, rule: str, gpus: int = 0, threads: int = 1) -> JobRequest:
         """Return the request that the profile states for a rule with these GPUs and threads."""
@@ -202,13 +202,14 @@ class JobDestinations:
                     f"--slurm-array-jobs: emdiffuse's rules cannot run as job arrays; remove `{name}`"
                 )
 
-    def _own(self, rule: str) -> dict[str, str]:
+    def own(self, rule: str) -> dict[str, str]:
+        """Return the resources of a rule under `set-resources`."""
         own = self.invocation.set_resources.get(self.run.name_of(rule), {})
         return own | {"launcher": self.launcher} if rule == "train" else own
 
     def _complete_request(self, rule: str) -> JobRequest:
         defaults, settings = self.invocation.default_resources, self.invocation.slurm_settings
-        return sbatch.request_of_rule(self.chooser(rule), rule, defaults, self._own(rule), settings)
+        return sbatch.request_of_rule(self.chooser(rule), rule, defaults, self.own(rule), settings)
 
     def _max_megabytes(self, rule: str) -> int:
         """Return the most memory that a job of a rule can get, or 0 if that is unknown."""

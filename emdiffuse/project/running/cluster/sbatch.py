@@ -7,23 +7,18 @@ trials. Training jobs are submitted by emdiffuse itself. `settings` are the opti
 import os
 import re
 import shlex
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from dataclasses import asdict, replace
-from functools import cache
 from types import SimpleNamespace
 from typing import Any
 
 from emdiffuse.project.rules import GPU_RULES
 from emdiffuse.project.running.cluster.gpus import gpu_count, gpu_model, resources_of_rule
 from emdiffuse.runtime.errors import LaunchError
-from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.slurm.choice import Chooser
 from emdiffuse.runtime.slurm.requests import TRIAL_MEMORY_MB, JobRequest, split_options
 
-NON_TRAINING_FIELDS = ("is_routed", "is_training", "has_cpus_per_gpu")
-"""The parts of a request that are not keys of `training.submission.Resources`."""
 CLUSTER_RESOURCES = ("cluster", "clusters", "slurm_cluster")
 """The names under which Snakemake's plugin for SLURM accepts a cluster."""
 IGNORED_RESOURCES = ("tasks", "tasks_per_node", "tasks_per_gpu", "mpi")
@@ -102,7 +97,7 @@ def request_of_rule(
 def trial_arguments(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the arguments of sbatch with which a job will be submitted.
 
-    Raises LaunchError if the plugin refuses the job; at its submission, Snakemake might wait forever.
+    Raises LaunchError if the plugin would refuse the job.
     """
     request = as_request(resources, settings)
     if request.is_training:
@@ -126,12 +121,16 @@ def trial_arguments(resources: Mapping[str, Any], settings: Mapping[str, Any]) -
     }
     options = {name: settings.get(name) for name in ("requeue", "no_requeue", "qos", "reservation")}
     excluded = commands.parse_names(request.exclude)
-    # The plugin accepts a type of GPU such as a100-80gb, or a number, only in `slurm_extra`.
-    option = f"\"'--gpus-per-node={request.gpu_model}:{request.gpus}'\""
-    with _plugin_errors(f"; request the GPU with `slurm_extra: {option}` alone" if request.gpu_model else ""):
+    try:
         validate_slurm_extra(job)
         command = get_submit_command(job, parameters, SimpleNamespace(**options), excluded)
         return tuple(split_options(command + set_gres_string(job))[1:])
+    except Exception as error:
+        words = " ".join(str(error).split()).rstrip(".")
+        # The plugin accepts a type of GPU such as a100-80gb, or a number, only in `slurm_extra`.
+        option = f"\"'--gpus-per-node={request.gpu_model}:{request.gpus}'\""
+        advice = f"; request the GPU with `slurm_extra: {option}` alone" if request.gpu_model else ""
+        raise LaunchError(f"the jobs cannot be submitted: {words}{advice}") from None
 
 
 def training_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -139,11 +138,7 @@ def training_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) 
     values = asdict(as_request(resources, settings)) | {"requeues": resources.get("requeues")}
     if settings.get("no_requeue"):
         values |= {"requeue": False, "requeues": 0}
-    return {
-        key: value
-        for key, value in values.items()
-        if key not in NON_TRAINING_FIELDS and value not in ("", None)
-    }
+    return {key: value for key, value in values.items() if value not in ("", None)}
 
 
 def ignored_training_options(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> list[str]:
@@ -162,22 +157,3 @@ def cores_resource(resources: Mapping[str, Any]) -> str:
 def is_training(resources: Mapping[str, Any]) -> bool:
     """Return whether a job is submitted by emdiffuse, and not by the plugin."""
     return resources.get("launcher") == "submitit"
-
-
-@cache
-def require_account(names: str) -> None:
-    """Check some accounts as the plugin will before it submits a job."""
-    from snakemake_executor_plugin_slurm.accounts import validate_account
-
-    with _plugin_errors():
-        for account in names.replace(",", " ").split():
-            validate_account(account, logger)
-
-
-@contextmanager
-def _plugin_errors(advice: str = "") -> Iterator[None]:
-    try:
-        yield
-    except Exception as error:
-        words = " ".join(str(error).split()).rstrip(".")
-        raise LaunchError(f"the jobs cannot be submitted: {words}{advice}") from None

@@ -121,7 +121,7 @@ class Scheduling:
 
         That of workers comes from the tiles and the network of their plan.
         """
-        given = self._rule_setting(rule, "mem_mb")
+        given = self.destinations.own(rule).get("mem_mb", "")
         if given.isdecimal():
             return int(given)
         if rule == "decide" and "/".join(wildcards.values()) in self.workload.compared:
@@ -244,8 +244,6 @@ class Scheduling:
             yield from self.destinations.check(
                 {rule: self._planned_resources(rule, examples[rule]) for rule in submitted}
             )
-        for number in examples.values() if self.invocation.uses_slurm else ():
-            sbatch.require_account(str(self.run.planned[number].resources().get("slurm_account") or ""))
         yield from self.destinations.notices(examples)
         for job, number in jobs.items():
             if job.rule == "train" and job.state != "done":
@@ -290,10 +288,6 @@ class Scheduling:
     def is_local(self, rule: str) -> bool:
         """Return whether the user's Snakefile lists a rule under ``localrules``."""
         return self.run.name_of(rule) in self._local_rules
-
-    def _rule_setting(self, rule: str, resource: str) -> str:
-        """Return the value of a resource under `set-resources`, or ""."""
-        return self.invocation.set_resources.get(self.run.name_of(rule), {}).get(resource, "")
 
     def _frozen(self, key: str, compute: Callable[[], Any]) -> Any:
         return self.invocation.snapshot.frozen(f"{key} of {self.run.folder}", compute)

@@ -7,20 +7,16 @@ A job is *stuck* if it can never start; it is then cancelled. The run is at a *s
 jobs and no other job is queued or running; Snakemake is then stopped.
 """
 
-import logging
 import os
-import re
 import signal
 import threading
 import time
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Callable
 from pathlib import Path
 from types import FrameType
 
 from snakemake.logging import logger
 
-from emdiffuse.config import layout
 from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.cluster.destinations import JobDestinations
 from emdiffuse.project.running.invocation import Invocation, once_per_workflow
@@ -28,18 +24,14 @@ from emdiffuse.project.running.status.jobs import ScheduledJob
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.slurm.jobs import OWN_JOB_LIMIT_REASONS, QueuedJob, queued_jobs
 from emdiffuse.runtime.slurm.watch import NOT_REQUEUED_MESSAGE, StuckJobMonitor, remedy_for
-from emdiffuse.runtime.slurm.wrapping import SlurmWrappers
+from emdiffuse.runtime.slurm.wrapping import SlurmWrappers, answered_words
 
-SUBMITTED_MESSAGE = re.compile(r"Job \S+ has been submitted with SLURM jobid (\d+)")
-INTERRUPTED_MESSAGE = "Terminating processes on user request"
 MIN_POLL_SECONDS = 5.0
-"""Seconds between two queries of the queue after a submission."""
+"""Seconds between two queries of the queue at the start."""
 MAX_POLL_SECONDS = 60.0
-"""Seconds to which that interval grows while nothing is submitted."""
+"""Seconds to which that interval grows."""
 TRANSIENT_REASONS = ("None", "BeginTime", "Cleaning", "Prolog")
 """Reasons that pass within moments, and are not worth a message."""
-SUBMISSIONS_FILE = layout.workflow_state(Path()) / "submissions.txt"
-"""The folder of the latest run, and then the numbers of its jobs, one in each line."""
 
 
 class QueueWatch:
@@ -61,11 +53,9 @@ class QueueWatch:
         self._wrappers: SlurmWrappers | None = None
 
         # Shared between Snakemake's threads and the thread that polls the queue.
-        self._submitted: set[str] = set()  # SLURM's numbers of the submitted jobs
         self._poll_seconds = MIN_POLL_SECONDS
         self._monitor = StuckJobMonitor(logger.warning)
         self._is_giving_up = False  # tells the handler of SIGTERM that a standstill caused the signal
-        self._is_stopped = False  # by a signal, after which nothing more is submitted
         self._has_ended = threading.Event()
 
     def add(self, destinations: JobDestinations) -> None:
@@ -74,16 +64,22 @@ class QueueWatch:
         if destinations.site_routes_jobs():
             os.environ["SINFO_PARTITION"] = "left-to-the-site"  # the plugin adds a default that sinfo lists
         self._clusters |= destinations.clusters()
+        # The jobs that a killed run has left waiting would only start to stop again.
+        earlier = {job.comment for job in destinations.run.record.read() if job.state == "submitted"}
+        self._cancel(lambda job: job.comment in earlier and job.folder == str(Path.cwd()), "PENDING")
         if len(self._destinations) > 1:
             return  # the rest is set up once, for the first run
         if len(self._clusters) == 1 and "" not in self._clusters:  # the plugin's squeue names no cluster
             os.environ["SLURM_CLUSTERS"] = min(self._clusters)
-        self._cancel_earlier_jobs()
-        self._wrappers = SlurmWrappers(logger.warning, lambda: self._is_stopped)
-        logger.addFilter(self._handle_record)
+        self._wrappers = SlurmWrappers(logger.warning)
         if threading.current_thread() is threading.main_thread():
             self._snakemakes_handler = signal.signal(signal.SIGTERM, self._terminate)
             threading.Thread(target=self._poll_until_ended, daemon=True).start()
+
+    def stop_submitting(self) -> None:
+        """Give up the submissions that wait, and all later ones."""
+        if self._wrappers:
+            self._wrappers.stop()
 
     def end(self) -> None:
         """Stop watching."""
@@ -91,37 +87,15 @@ class QueueWatch:
         if self._wrappers:
             self._wrappers.close()
 
-    def _cancel_earlier_jobs(self) -> None:
-        """Cancel the jobs that a killed run has left waiting. They would only start to stop again."""
-        folder = str(Path.cwd())
-        with suppress(OSError):
-            earlier = SUBMISSIONS_FILE.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
-            if earlier[:1] == [folder]:  # in a copied project, the jobs are those of the original
-                self._cancel(earlier, "PENDING")
-        with suppress(OSError):
-            SUBMISSIONS_FILE.parent.mkdir(parents=True, exist_ok=True)
-            SUBMISSIONS_FILE.write_text(f"{folder}\n", encoding="utf-8", errors="surrogateescape")
-
-    def _cancel(self, numbers: Collection[str], states: str = "") -> None:
-        """Cancel the unfinished jobs among `numbers`; `states`, such as "PENDING", narrows the choice."""
+    def _cancel(self, is_meant: Callable[[QueuedJob], bool], states: str = "") -> None:
+        """Cancel some of the user's unfinished jobs; `states`, such as "PENDING", narrows the choice."""
         for cluster in self._clusters:
-            if jobs := [job.number for job in _submitted_jobs(queued_jobs(cluster, states), numbers)]:
-                commands.run("scancel", *jobs, cluster=cluster)
+            if numbers := [job.number for job in queued_jobs(cluster, states) if is_meant(job)]:
+                commands.run("scancel", *numbers, cluster=cluster)
 
-    # The methods below run in Snakemake's threads.
-
-    def _handle_record(self, record: logging.LogRecord) -> bool:
-        """Act on a record before it is logged."""
-        self._is_stopped |= str(record.msg).startswith(INTERRUPTED_MESSAGE)
-        if record.levelno == logging.INFO and (submission := SUBMITTED_MESSAGE.match(str(record.msg))):
-            self._record_submission(submission[1])
-        return True
-
-    def _record_submission(self, number: str) -> None:
-        self._submitted.add(number)
-        self._poll_seconds = MIN_POLL_SECONDS
-        with suppress(OSError), SUBMISSIONS_FILE.open("a", encoding="utf-8") as file:
-            file.write(f"{number}\n")
+    def _is_submitted(self, job: QueuedJob) -> bool:
+        """Return whether Snakemake has submitted a job; another cluster may use its number for another."""
+        return job.comment.startswith("rule_") and job.number in answered_words()
 
     def _terminate(self, number: int, frame: FrameType | None) -> None:
         """Handle SIGTERM, on which Snakemake would normally wait for its jobs.
@@ -129,13 +103,13 @@ class QueueWatch:
         If Snakemake itself runs in a SLURM job, it has only seconds left; at a standstill, waiting is
         useless. In both cases, cancel the submitted jobs and stop at once.
         """
-        self._is_stopped = True
+        self.stop_submitting()
         if self._has_ended.is_set() or not (self._enclosing_job or self._is_giving_up):
             if callable(self._snakemakes_handler):
                 self._snakemakes_handler(number, frame)
             return
         self._has_ended.set()
-        self._cancel(self._submitted)
+        self._cancel(self._is_submitted)
         raise KeyboardInterrupt
 
     # The methods below run in the thread that polls the queue.
@@ -143,13 +117,9 @@ class QueueWatch:
     def _poll_until_ended(self) -> None:
         """Check the queue at growing intervals; stop Snakemake if two checks in a row find a standstill."""
         was_at_a_standstill = False
-        last_query = time.monotonic()
-        while not self._has_ended.wait(1):
-            if time.monotonic() - last_query < self._poll_seconds:
-                continue
+        while not self._has_ended.wait(self._poll_seconds):
             self._poll_seconds = min(1.2 * self._poll_seconds, MAX_POLL_SECONDS)
             is_at_a_standstill = self.check_queue()
-            last_query = time.monotonic()
             if is_at_a_standstill and was_at_a_standstill:
                 self._is_giving_up = True
                 signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
@@ -163,11 +133,8 @@ class QueueWatch:
         unfinished = []
         for cluster in self._clusters:
             queue = queued_jobs(cluster, "PENDING,CONFIGURING,RUNNING,SUSPENDED,COMPLETING,PREEMPTED")
-            unfinished += [
-                job
-                for job in _submitted_jobs(queue, self._submitted)
-                if not self._cancel_if_stuck(job, cluster)
-            ]
+            own = filter(self._is_submitted, queue)
+            unfinished += [job for job in own if not self._cancel_if_stuck(job, cluster)]
             if any(job.number == self._enclosing_job for job in queue):
                 self._cancel_own_job_if_blocking(queue)
         jobs = [job for destinations in self._destinations for job in list(destinations.run.jobs.values())]
@@ -193,13 +160,12 @@ class QueueWatch:
         if not cause:
             return False
 
-        logger.warning(f"SLURM job {queued.number} {cause}.")
+        self._monitor.warn_once(f"SLURM job {queued.number} {cause}.")
         record = destinations.run.record
         for job in members[:1]:  # the first of a batch is blamed
             record.update([job], state="failed", reason=f"{job.title} {cause}")
         record.update(members[1:], state="waiting")
         commands.run("scancel", queued.number, cluster=cluster)  # it takes up room in the queue
-        self._submitted.remove(queued.number)
         return True
 
     def _members(self, comment: str) -> tuple[JobDestinations, list[ScheduledJob]]:
@@ -228,14 +194,6 @@ class QueueWatch:
                 f"error: no job can start beside the one that runs Snakemake ({reasons[0]}); {remedy}"
             )
             commands.run("scancel", self._enclosing_job)
-
-
-def _submitted_jobs(queue: list[QueuedJob], numbers: Collection[str]) -> list[QueuedJob]:
-    """Return the jobs of a queue that have one of the `numbers` and were submitted by Snakemake.
-
-    Another cluster may use the same number for an unrelated job, so Snakemake's comment is checked too.
-    """
-    return [job for job in queue if job.number in numbers and job.comment.startswith("rule_")]
 
 
 queue_watch = once_per_workflow(QueueWatch)

@@ -7,6 +7,7 @@ they can be compared with files that other machines wrote.
 
 import json
 import os
+import re
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -26,6 +27,10 @@ from emdiffuse.runtime.status import Status, earlier_log, messages_file, status_
 
 JobState = Literal["waiting", "submitted", "done", "failed"]
 REFUSED_PHRASE = "was refused by SLURM"
+REFUSAL_MESSAGES = re.compile(
+    r"(?s)sbatch failed\. The error message was '(.*?)'\.\n|Job submission failed with exception: (.*)"
+)
+"""How Snakemake's plugin reports that sbatch has refused a job, or that it has done so itself."""
 SILENT_END_PHRASE = "ended without a message"
 FAILURE_EXPLANATIONS = {
     "TIMEOUT": "reached its time limit without saving any work; raise `runtime` of this rule in the profile",
@@ -128,14 +133,14 @@ class ScheduledJob:
             prefixes = (f".{store.name}.", f".{safe_name(store.name)}.")
             yield from (path for path in store.parent.glob(".*") if path.name.startswith(prefixes))
 
-    def cause_of_failure(self, message: str, refusal: str = "") -> str:
-        """Return one sentence on why the job failed: from its status, its executor, or sbatch's `refusal`."""
+    def cause_of_failure(self, message: str) -> str:
+        """Return one sentence on why the job failed: from its status, or from its executor's `message`."""
         if self.is_stuck:  # its executor only knows that it was cancelled
             return self.reason
         if error := self.status().error or next(self._full_disk_errors(), ""):
             return error
-        if refusal:
-            return f"{self.title} {REFUSED_PHRASE}: {' '.join(refusal.split())}"
+        if refusal := REFUSAL_MESSAGES.search(message):
+            return f"{self.title} {REFUSED_PHRASE}: {' '.join((refusal[1] or refusal[2] or '').split())}"
         if state := next((state for state in FAILURE_EXPLANATIONS if state in message), None):
             return f"{self.title} {FAILURE_EXPLANATIONS[state]}"
         return f"{self.title} {SILENT_END_PHRASE}; it crashed or was killed, perhaps for lack of memory"

@@ -32,7 +32,7 @@ ROUTINE_EVENTS = (
 )
 ROUTINE_MESSAGES = re.compile(
     r"Building DAG|Using shell|Select jobs|Elapsed time|Activating (conda|singularity)|[\w ]+: ignored$"
-    r"|SLURM run ID|Job \S+ has been submitted|Cleaning up SLURM log"
+    r"|SLURM run ID|Job \S+ has been submitted|Cleaning up SLURM log|Exception in run_job"
     r"|This was a dry-run|Reasons:|Would remove|Complete log|Exiting because a job"
     r"|(WorkflowError:\s+)?At least one job did not"
 )

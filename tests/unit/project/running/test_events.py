@@ -359,6 +359,7 @@ def test_retry_keeps_the_log_of_its_first_attempt_but_not_that_of_an_earlier_run
         (None, "crashed or was killed"),
         ("failed with status OUT_OF_MEMORY", "`mem_mb`"),
         ("sbatch failed. The error message was 'no such\n  account'.\n", "refused by SLURM: no such account"),
+        ("Job submission failed with exception: no such\n  account", "refused by SLURM: no such account"),
     ],
 )
 def test_run_ends_with_the_cause_of_a_failure_once_for_all_workers(message, cause, capsys):

@@ -9,8 +9,8 @@ import pytest
 import snakemake
 import snakemake_executor_plugin_slurm
 
-from emdiffuse.project.running.cluster.waiting import INTERRUPTED_MESSAGE, SUBMITTED_MESSAGE
 from emdiffuse.project.running.events import STOP_MESSAGES
+from emdiffuse.project.running.status.jobs import REFUSAL_MESSAGES
 from emdiffuse.project.running.status.terminal import ROUTINE_MESSAGES
 
 pytestmark = pytest.mark.slow
@@ -32,10 +32,13 @@ def logged_texts() -> list[str]:
 @pytest.mark.parametrize(
     "pattern",
     [
-        SUBMITTED_MESSAGE.pattern,
-        *map(re.escape, sorted({INTERRUPTED_MESSAGE, *STOP_MESSAGES})),
+        *map(re.escape, STOP_MESSAGES),
         *re.split(r"\|(?![^(]*\))", ROUTINE_MESSAGES.pattern),  # its alternatives, outside parentheses
     ],
 )
 def test_message_is_logged_by_the_installed_release(pattern):
     assert any(re.match(pattern, text) for text in logged_texts())
+
+
+def test_both_kinds_of_refusal_are_worded_as_we_expect():
+    assert {match.lastindex for text in logged_texts() if (match := REFUSAL_MESSAGES.search(text))} == {1, 2}

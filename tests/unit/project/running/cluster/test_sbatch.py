@@ -3,11 +3,9 @@
 import os
 
 import pytest
-from snakemake_executor_plugin_slurm import accounts
 
 from emdiffuse.project.running.cluster import sbatch
 from emdiffuse.project.running.cluster.gpus import gpu_count
-from emdiffuse.runtime.errors import LaunchError
 from emdiffuse.runtime.slurm.requests import JobRequest
 
 
@@ -107,14 +105,3 @@ def test_gpus_are_counted_per_node(resources, gpus):
 def test_options_leave_out_what_is_left_to_slurm(request_, options, cores, megabytes):
     assert request_.options() == {"nodes": 1, "time": 1} | options
     assert (request_.cores, request_.megabytes) == (cores, megabytes)
-
-
-def test_plugin_checks_each_account(monkeypatch):
-    def validate(account, logger):
-        if account == "typo":
-            raise ValueError("no such\n  account")
-
-    monkeypatch.setattr(accounts, "validate_account", validate)
-    sbatch.require_account("first,second")
-    with pytest.raises(LaunchError, match=r"^the jobs cannot be submitted: no such account$"):
-        sbatch.require_account("first, typo")

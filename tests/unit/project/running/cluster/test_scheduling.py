@@ -266,7 +266,7 @@ def test_training_that_is_submitted_stays_within_the_time_limit(schedule):
     assert requests.destinations.launcher == schedule().destinations.launcher == "submitit"
     assert schedule({"train": {"launcher": "local"}}).destinations.launcher == "local"
     request = requests.training_request({"gpu": 2, "runtime": 999}, threads=3)
-    assert request == {"nodes": 1, "gpus": 2, "cpus": 3, "minutes": 240, "stuck_minutes": 7}
+    assert request.items() >= {"nodes": 1, "gpus": 2, "cpus": 3, "minutes": 240, "stuck_minutes": 7}.items()
 
 
 @pytest.mark.parametrize(

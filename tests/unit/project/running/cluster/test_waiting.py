@@ -29,14 +29,11 @@ def jobs():
 @pytest.fixture
 def clock(monkeypatch):
     """The time that the watch sees, its `stuck_minutes`, what it has said, and what its wrappers know."""
-    clock = SimpleNamespace(now=0, stuck_minutes=5, said=[], refusals=[], is_stopped=None)
+    clock = SimpleNamespace(now=0, stuck_minutes=5, said=[], refusals=[], answers=["2", "3"], stops=[])
     monkeypatch.setattr(waiting, "time", SimpleNamespace(monotonic=lambda: clock.now))
-
-    def wrappers(warn, is_stopped):
-        clock.is_stopped = is_stopped
-        return SimpleNamespace(errors=lambda: clock.refusals, close=bool)
-
-    monkeypatch.setattr(waiting, "SlurmWrappers", wrappers)
+    wrappers = SimpleNamespace(errors=lambda: clock.refusals, stop=lambda: clock.stops.append(1), close=bool)
+    monkeypatch.setattr(waiting, "SlurmWrappers", lambda warn: wrappers)
+    monkeypatch.setattr(waiting, "answered_words", lambda: clock.answers)
     return clock
 
 
@@ -50,13 +47,12 @@ def watch(jobs, clock, tmp_path, monkeypatch):
         waiting.threading, "main_thread", object
     )  # so it starts no thread, and handles no signal
     monkeypatch.setattr(waiting.logger, "warning", clock.said.append)
+    answer(monkeypatch, {})
     watch = waiting.QueueWatch(SimpleNamespace(names_slurm=False))
     run = SimpleNamespace(jobs=dict(enumerate(jobs)), record=JobRecord(Path()))
     destinations = SimpleNamespace(run=run, clusters=lambda: {""}, site_routes_jobs=bool)
     destinations.stuck_minutes = lambda rule="": clock.stuck_minutes
     watch.add(destinations)
-    for number in (2, 3):
-        waiting.logger.info(f"Job 0 has been submitted with SLURM jobid {number} (log: a.log).")
     return watch
 
 
@@ -132,7 +128,7 @@ def test_snakemake_ends_if_its_own_job_uses_up_the_users_limit(watch, clock, mon
 
 def destinations_in(*clusters, is_routed=False):
     return SimpleNamespace(
-        run=SimpleNamespace(jobs={}),
+        run=SimpleNamespace(jobs={}, record=JobRecord(Path())),
         clusters=lambda: set(clusters),
         site_routes_jobs=lambda: is_routed,
     )
@@ -160,19 +156,15 @@ def test_plugin_is_told_where_jobs_go(fresh_watch, clusters, is_routed, environm
     assert os.environ == environment
 
 
-@pytest.mark.parametrize("is_copy", [False, True])
-def test_waiting_jobs_of_a_killed_run_are_cancelled_but_not_by_a_copy(watch, monkeypatch, is_copy):
-    file = waiting.SUBMISSIONS_FILE
-    file.write_bytes(b"/caf\xe9\n2\n" if is_copy else bytes(Path.cwd()) + b"\n2\n")
-    waiting.logger.info("Job 7 has been submitted with SLURM jobid 3 (log: a.log).")
-    waiting.logger.error("Job 8 has been submitted with SLURM jobid 4 (log: a.log).")
-    queue = [f"{number}|PENDING|main|None|/run|rule_a" for number in (3, 4)] + [
-        "2|PENDING|main|None|/run|own"
-    ]
+def test_waiting_jobs_of_a_killed_run_are_cancelled_but_not_those_of_a_copy_or_another_workflow(
+    watch, jobs, monkeypatch
+):
+    JobRecord(Path()).add(jobs)
+    queue = [f"5|PENDING|main|None|{Path.cwd()}|rule_a", "6|PENDING|main|None|/copy|rule_b"]
+    queue.append(f"7|PENDING|main|None|{Path.cwd()}|rule_other")
     calls = answer(monkeypatch, {"--states=PENDING": "\n".join(queue)})
     waiting.QueueWatch(SimpleNamespace(names_slurm=False)).add(destinations_in(""))
-    assert [line for line in calls if "scancel" in line] == ([] if is_copy else ["scancel 3"])
-    assert file.read_bytes() == bytes(Path.cwd()) + b"\n"
+    assert [line for line in calls if "scancel" in line] == ["scancel 5"]
 
 
 def test_snakemake_ends_if_its_own_job_fills_the_queue(watch, clock, monkeypatch):
@@ -181,12 +173,6 @@ def test_snakemake_ends_if_its_own_job_fills_the_queue(watch, clock, monkeypatch
     for clock.now in (0, 300):
         watch.check_queue()
     assert cancelled(calls) == ["1"]
-
-
-def test_nothing_is_submitted_after_ctrl_c(watch, clock):
-    assert not clock.is_stopped()
-    waiting.logger.info("Terminating processes on user request, this might take some time.")
-    assert clock.is_stopped()
 
 
 @pytest.mark.parametrize("submits", [True, False])
@@ -208,7 +194,7 @@ def test_ordinary_reasons_to_wait_are_mentioned_once(watch, clock, monkeypatch):
 
 
 @pytest.mark.parametrize("is_a_job", [True, False])
-def test_sigterm_cancels_the_jobs_if_snakemake_is_itself_a_job(watch, monkeypatch, is_a_job):
+def test_sigterm_cancels_the_jobs_if_snakemake_is_itself_a_job(watch, clock, monkeypatch, is_a_job):
     handlers, passed_on = [], []
 
     def install(number, handler):
@@ -221,11 +207,12 @@ def test_sigterm_cancels_the_jobs_if_snakemake_is_itself_a_job(watch, monkeypatc
     calls = answer(monkeypatch, {"squeue": f"{SNAKEMAKE}\n4|RUNNING|main|None|/run|rule_b"})
     later_watch = waiting.QueueWatch(SimpleNamespace(names_slurm=False))
     later_watch.add(destinations_in(""))
-    waiting.logger.info("Job 0 has been submitted with SLURM jobid 4 (log: a.log).")
+    clock.answers = ["4"]
     with suppress(KeyboardInterrupt):
         handlers[0](signal.SIGTERM, None)
     later_watch.end()
     assert (cancelled(calls), passed_on) == ((["4"], []) if is_a_job else ([], [signal.SIGTERM]))
+    assert clock.stops, "nothing more is submitted"
 
 
 @pytest.mark.parametrize("other_state", ["done", "submitted"])
