@@ -245,24 +245,9 @@ def _check_slurm() -> Iterator[Check]:
         yield Check("SLURM", "installed, but it lists no partition", advice)
         return
     chooser = Chooser(site)
-    for gpus in range(1 + site.has_gpus):
-        yield _check_default_partition(chooser, JobRequest(gpus=gpus))
     for partition in site.partitions.values():
         if not partition.is_special:
             yield _check_partition(chooser, partition)
-
-
-def _check_default_partition(chooser: Chooser, request: JobRequest) -> Check:
-    """Say where a job goes if the profile names no partition."""
-    choice = chooser.complete(request)
-    if not choice.partition:
-        return Check(
-            "SLURM", f"no partition is open to your jobs {'with' if request.gpus else 'without'} a GPU"
-        )
-    verdict = chooser.trials.verdict(choice)
-    if chooser.refuses(choice, verdict):
-        return Check("SLURM", f"it refuses a trial job ({verdict.words})", "ask your administrator")
-    return Check("SLURM", f"by default, jobs {chooser.describe(choice, '`slurm_partition`')}")
 
 
 def _check_partition(chooser: Chooser, partition: Partition) -> Check:

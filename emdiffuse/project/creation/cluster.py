@@ -1,6 +1,5 @@
 """Find the SLURM settings for the Snakemake profile that `emdiffuse init` writes."""
 
-from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from emdiffuse.runtime.errors import ConfigError
@@ -8,7 +7,6 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.slurm.choice import Chooser
 from emdiffuse.runtime.slurm.requests import JobRequest
 from emdiffuse.runtime.slurm.site import query_site
-from emdiffuse.runtime.wording import join_with_or
 
 
 @dataclass(frozen=True)
@@ -27,21 +25,19 @@ class ClusterSettings:
     cores_per_gpu: int | None = None
 
 
-def complete_cluster(given: ClusterSettings, ask: Callable[[str, str], str] | None) -> ClusterSettings:
-    """Check the settings that were given, and complete them from what SLURM allows and by asking."""
+def complete_cluster(given: ClusterSettings) -> ClusterSettings:
+    """Check the settings that were given, and complete them from what SLURM allows."""
     chooser = Chooser(query_site())
     if not chooser.site.partitions:
         return given
-    if given.partition:  # a user who gives the options expects no questions
-        ask = None
     base = JobRequest(account=given.account or "").with_login_defaults()
-    cpu = _choose(chooser, replace(base, partition=given.partition or ""), "--partition", ask)
+    cpu = _choose(chooser, replace(base, partition=given.partition or ""), "--partition")
     if not cpu.partition:  # the workflow says why, if the project is ever run on this cluster
         return given
     account = cpu.account if cpu.account != base.account else given.account
 
     gpu = replace(base, partition=given.gpu_partition or "", account=cpu.account, gpus=1)
-    gpu = _choose(chooser, gpu, "--gpu-partition", ask)
+    gpu = _choose(chooser, gpu, "--gpu-partition")
     if not gpu.partition or (not given.gpu_partition and chooser.trials.verdict(gpu).outcome == "refused"):
         if chooser.site.has_gpus:
             logger.warning("on SLURM, no partition with GPUs is open to this account; see `emdiffuse doctor`")
@@ -51,10 +47,8 @@ def complete_cluster(given: ClusterSettings, ask: Callable[[str, str], str] | No
     )
 
 
-def _choose(
-    chooser: Chooser, request: JobRequest, option: str, ask: Callable[[str, str], str] | None
-) -> JobRequest:
-    """Complete a request, and say or ask which partition it gets; stop if SLURM refuses an option."""
+def _choose(chooser: Chooser, request: JobRequest, option: str) -> JobRequest:
+    """Complete a request, and say which partition it gets; stop if SLURM refuses an option."""
     choice = chooser.complete(request)
     if not choice.partition:
         return choice
@@ -68,14 +62,6 @@ def _choose(
         logger.warning("%s; add what it needs to profiles/slurm/profile.yaml", refusal)
     elif doubt := chooser.doubt(choice, options):
         logger.warning("%s", doubt)
-    if request.partition:
-        return choice
-
-    names = list(dict.fromkeys([choice.partition, *chooser.alternatives(choice, "partition")]))
-    if ask is None or len(names) == 1 or choice.is_routed:
+    if not request.partition:
         logger.info("on SLURM, jobs %s", chooser.describe(choice, option))
-        return choice
-    question = f"Partition for jobs {'with' if request.gpus else 'without'} a GPU ({', '.join(names)})?"
-    while (answer := ask(question, choice.partition).strip()) not in names:
-        logger.warning("please answer %s", join_with_or(names))
-    return replace(choice, partition=answer)
+    return choice

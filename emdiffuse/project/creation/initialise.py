@@ -151,7 +151,7 @@ def initialise(folder: Path, options: InitOptions, ask: AskFunction | None = Non
         "config.yaml": config_text(proposal, folder, options.denoiser, sheet, thorough),
         "Snakefile": (Path(__file__).parent / "templates" / "Snakefile").read_text(encoding="utf-8"),
         "profiles/local/profile.yaml": local_profile(machine.available_cores(), gpus, len(datasets)),
-        "profiles/slurm/profile.yaml": slurm_profile(complete_cluster(options.cluster, ask)),
+        "profiles/slurm/profile.yaml": slurm_profile(complete_cluster(options.cluster)),
     }
     if sheet:
         files["datasets.tsv"] = sheet_text(proposal.restored, folder)

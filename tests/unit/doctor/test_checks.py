@@ -164,8 +164,6 @@ def test_partitions_are_listed_with_their_limits(join_cluster, found):
     assert "1.5 h, account lab" in short.finding and "no time limit, 4 GPUs" in gpu.finding
     assert "not open" in private.finding and "give a wckey" in refused.finding
     assert "preempted" in gpu.advice and not short.advice
-    without_gpu, with_gpu = (check.finding for check in found("SLURM"))
-    assert "partition short" in without_gpu and "partition gpu" in with_gpu
 
 
 def test_installed_browser_is_named(monkeypatch, found):

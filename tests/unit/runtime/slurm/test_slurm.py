@@ -173,9 +173,9 @@ def test_cores_are_those_that_the_node_and_the_qos_allow_and_percentages_are_no_
 
 def test_init_writes_what_the_user_may_use_and_whatever_slurm_accepts(university):
     university()
-    assert complete_cluster(ClusterSettings(), None) == ClusterSettings("main", "accel", "lab", True, 4)
+    assert complete_cluster(ClusterSettings()) == ClusterSettings("main", "accel", "lab", True, 4)
     for name in ("theirs,staff", "alias"):
-        assert complete_cluster(ClusterSettings(gpu_partition=name), None).gpu_partition == name
+        assert complete_cluster(ClusterSettings(gpu_partition=name)).gpu_partition == name
 
 
 @pytest.mark.exhaustive
