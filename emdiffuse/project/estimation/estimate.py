@@ -96,7 +96,7 @@ class Estimate:
             self.jobs = fields["max_jobs"] = workers
             fields["limits"] |= {"restore": workers, "stitch": workers}
         sizes = {name: WorkSize(each.shape[0], prod(each.shape)) for name, each in self.extents.items()}
-        fields |= workload.count_work(self.config, folder, sizes)
+        fields |= workload.count_work(self.config, sizes)
         self.workload = workload.Workload(self.config.datasets, speed=speed, **fields)
         self.workers = min(self.workload.limit("restore"), self.workload.max_jobs)
 

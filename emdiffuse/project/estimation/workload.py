@@ -103,7 +103,6 @@ class Workload:
       model's training data under ``/model``, and of all restorations together under "".
     * limits: the largest number of workers for each rule, or 0 for the default.
     * gpu_cores: the cores of a job that restores on a GPU; 0 without a GPU.
-    * unmeasured: the restorations whose input lacks slice statistics, which the job `plan` must then measure.
     * export_cores: the cores of a long export.
     * compared: the restorations for which the job `decide` must compare two models.
     * cores: the threads of those rules for which the profile, or the size of their nodes, sets them.
@@ -117,7 +116,6 @@ class Workload:
     limits: Mapping[str, int]
     gpu_cores: int = 0
     on_cluster: bool = True
-    unmeasured: Collection[str] = ()
     export_cores: int = DEFAULT_CORES
     compared: Collection[str] = ()
     cores: Mapping[str, int] = field(default_factory=dict)
@@ -240,8 +238,6 @@ class Workload:
         if rule in ("displacements", "register", "split_pairs"):
             kinds = [rule, *alignment_kinds(self.datasets[name])]
             return [kind for kind in kinds if (rule, kind) != ("displacements", "align")]
-        if rule == "plan" and name in self.unmeasured:
-            return [rule, "record"]
         if rule == "decide" and name in self.compared:
             return [rule, "check"]
         return [rule]
@@ -297,17 +293,16 @@ def measure_workload(
     for name, dataset in config.datasets.items():
         step = dataset.keep_every.factor if dataset.keep_every else 1
         sizes[name] = WorkSize(*(count // step for count in raw[config.origin(name)]))
-    return count_work(config, folder, sizes)
+    return count_work(config, sizes)
 
 
-def count_work(config: Project, folder: Path, datasets: Mapping[str, WorkSize]) -> dict[str, Any]:
+def count_work(config: Project, datasets: Mapping[str, WorkSize]) -> dict[str, Any]:
     """Return the fields of a `Workload` that follow from the sizes of the `datasets`."""
     sizes = dict(datasets)
     for name, model in config.models.items():
         sizes[f"/{name}"] = size_of_patches(model, sum(sizes[dataset].voxels for dataset in model.datasets))
 
     # Add the size of each restoration, and their total.
-    unmeasured = []
     per_pixel: dict[object, tuple[float, float]] = {}
     for item in likely_restorations(config):
         model = config.models[item.model]
@@ -320,12 +315,10 @@ def count_work(config: Project, folder: Path, datasets: Mapping[str, WorkSize]) 
         size = work.restoration_size(sizes[item.dataset], item.tiling, scale, factor, *per_pixel[key])
         sizes[item.key] = size
         sizes[item.dataset] = WorkSize(*size[:3])  # its baselines are as large
-        if model.volumetric and _lacks_record(item, folder):
-            unmeasured.append(item.key)
     total = sum(sizes[item.key].restored for item in config.restorations)
     sizes[""] = WorkSize(len(config.restorations), restored=total)
     compared = [item.key for item in config.restorations if config.compares_models(item)]
-    return {"sizes": sizes, "unmeasured": unmeasured, "compared": compared}
+    return {"sizes": sizes, "compared": compared}
 
 
 def size_of_patches(model: Model, voxels: float) -> WorkSize:
@@ -362,17 +355,6 @@ def likely_restorations(project: Project) -> Iterator[Restoration]:
         denoises = item.denoiser or project.models[item.model].task == "emdiffuse-n"
         is_likely = is_open and denoises and project.has_slices(item.dataset) and z / y < DISTANT_FACTOR
         yield item.but(sampler=item.sampler.but(neighbours=True)) if is_likely else item
-
-
-def _lacks_record(item: Restoration, folder: Path) -> bool:
-    """Return whether the input of a restoration lacks the statistics of its slices, as earlier stores do."""
-    stores = (
-        path(folder / layout.RESULTS, item.dataset)
-        for path in (layout.acquired_store, layout.registered_store)
-    )
-    return any(
-        (store / "0").exists() and not (store / "0" / layout.STATISTICS_FOLDER).exists() for store in stores
-    )
 
 
 def _raw_size(config: Config, name: str, folder: Path, paths: Sequence[Path]) -> tuple[int, int]:

@@ -50,7 +50,6 @@ def network_seconds(**keys):
 def test_sizes_follow_the_factor_the_thinning_and_the_enlargement():
     voxels = tifffile.imread("a.tif").size
     assert workload(restoring()).sizes["a/m"][:3] == (5, voxels, 3 * voxels)
-    assert not workload(restoring()).unmeasured
     values = {
         "datasets": {"iso": CUBIC, "thin": {"keep_every": {"dataset": "iso", "factor": 4}}},
         "models": {"r": {"task": "emdiffuse-r", "weights": "emdiffuse-r"}},
@@ -63,7 +62,6 @@ def test_sizes_follow_the_factor_the_thinning_and_the_enlargement():
 def test_size_comes_from_the_converted_store_once_the_raw_data_are_archived():
     write_volume(layout.acquired_store(layout.RESULTS, "a"), np.ones((3, 5, 7), np.uint8), (30, 10, 10))
     assert workload(restoring(), paths=lambda name: []).sizes["a"][:2] == (3, 3 * 5 * 7)
-    assert workload(restoring()).unmeasured == ["a/m"], "this store has no statistics of its slices"
 
 
 def test_folder_is_measured_despite_a_missing_slice_and_listed_files_by_their_bytes():
@@ -197,10 +195,10 @@ def test_only_a_stack_that_its_plan_finds_noisy_gets_time_for_denoising(denoiser
     assert 1.5 * seconds[0] < seconds[1] == work.seconds("restore", JOB)
 
 
-def test_plan_takes_longer_if_it_must_measure_and_decide_if_it_must_compare():
+def test_decide_takes_longer_if_it_must_compare():
     sizes = {"a/m": WorkSize(0, 1e10, 5e10, network=1e6)}
-    plain, busy = Workload({}, sizes, {}), Workload({}, sizes, {}, unmeasured=["a/m"], compared=["a/m"])
-    assert all(busy.seconds(rule, JOB) > 3 * plain.seconds(rule, JOB) for rule in ("plan", "decide"))
+    plain, busy = Workload({}, sizes, {}), Workload({}, sizes, {}, compared=["a/m"])
+    assert busy.seconds("decide", JOB) > 3 * plain.seconds("decide", JOB)
 
 
 def test_only_long_jobs_get_more_threads_and_a_gpu_job_has_the_cores_of_its_card():
