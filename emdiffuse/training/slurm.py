@@ -1,6 +1,5 @@
 """The environment of a training job, the meaning of its end, and its log."""
 
-import logging
 import os
 import shlex
 import time
@@ -9,6 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from emdiffuse.runtime.errors import ConfigError, LaunchError
+from emdiffuse.runtime.mentions import is_important
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.slurm.jobs import JobState, query_job
@@ -142,5 +142,5 @@ class JobLog:
             text_stream = getattr(handler, "stream", None)
             binary_stream = getattr(text_stream, "buffer", None)
             if lines and binary_stream:
-                binary_stream.write(lines if handler.level <= logging.INFO else warnings)
+                binary_stream.write(warnings if is_important in handler.filters else lines)
                 binary_stream.flush()

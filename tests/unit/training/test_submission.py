@@ -1,7 +1,5 @@
 """What follows from the states in which SLURM reports a submitted training."""
 
-import io
-import logging
 import os
 import pickle
 import signal
@@ -17,8 +15,10 @@ from submitit.core.utils import FailedJobError
 
 from emdiffuse.runtime.errors import DataError, LaunchError
 from emdiffuse.runtime.interruption import Interrupted
+from emdiffuse.runtime.progress import preserve_logger, setup_logging
 from emdiffuse.runtime.slurm import temporary
 from emdiffuse.runtime.slurm.jobs import JobState
+from emdiffuse.runtime.status import BRIEF_VARIABLE
 from emdiffuse.training import checkpoints, slurm, submission
 from emdiffuse.training.launch import TrainingJob
 from emdiffuse.training.slurm import submission_environment
@@ -295,14 +295,16 @@ def test_only_exit_codes_above_128_are_signals(exit_code, reason):
     assert slurm.failure_reason(FAILED._replace(exit_code=exit_code)) == reason
 
 
-def test_log_of_a_job_is_copied_in_whole_lines_and_a_brief_terminal_gets_its_warnings(tmp_path, monkeypatch):
-    full, brief = (logging.StreamHandler(io.TextIOWrapper(io.BytesIO(), encoding="utf-8")) for _ in range(2))
-    brief.setLevel(logging.WARNING)
-    monkeypatch.setattr(slurm.logger, "handlers", [logging.NullHandler(), full, brief])
+def test_log_of_a_job_is_copied_in_whole_lines_and_a_brief_terminal_gets_its_warnings(
+    tmp_path, monkeypatch, capfd
+):
+    monkeypatch.setenv(BRIEF_VARIABLE, "1")
     (path := tmp_path / "job.out").write_bytes(b"1 INFO one\n2 WARNING two\n3 WARNING thr")
-    slurm.JobLog(path, whole=True).drain()
-    assert full.stream.buffer.getvalue() == b"1 INFO one\n2 WARNING two\n"
-    assert brief.stream.buffer.getvalue() == b"2 WARNING two\n"
+    with preserve_logger():
+        setup_logging(tmp_path / "rule.log")
+        slurm.JobLog(path, whole=True).drain()
+    assert (tmp_path / "rule.log").read_bytes().endswith(b"1 INFO one\n2 WARNING two\n")
+    assert capfd.readouterr().err == "2 WARNING two\n"
 
 
 LOGIN = {"SBATCH_ACCOUNT": "lab", "SLURM_CONF_SERVER": "controller"}
