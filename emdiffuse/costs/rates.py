@@ -49,6 +49,7 @@ RATES = {
     "split_pairs": WorkRate(voxel=500, item=1),
     "flow": WorkRate(voxel=10_000, item=3),  # registering pairs
     "check_alignment": WorkRate(voxel=70, item=0.002, max_voxels=2**30),
+    "measured_slices": WorkRate(voxel=120),  # aligning the raw slices again, to export them uncorrected
     "finish": WorkRate(voxel=6),  # finishing a store that several workers have written
     "patches": WorkRate(voxel=10, item=0.003),
     "plan": WorkRate(restored=0.3),  # 5 ms for each shard, on a network file system

@@ -238,6 +238,8 @@ class Workload:
         if rule in ("displacements", "register", "split_pairs"):
             kinds = [rule, *alignment_kinds(self.datasets[name])]
             return [kind for kind in kinds if (rule, kind) != ("displacements", "align")]
+        if rule == "export_result" and "align" in alignment_kinds(self.datasets[name.partition("/")[0]]):
+            return [rule, "measured_slices"]
         if rule == "decide" and name in self.compared:
             return [rule, "check"]
         return [rule]

@@ -201,6 +201,11 @@ def test_decide_takes_longer_if_it_must_compare():
     assert busy.seconds("decide", JOB) > 3 * plain.seconds("decide", JOB)
 
 
+def test_export_has_time_to_align_the_measured_slices():
+    plain = workload(restoring(large_stack(alignment={"method": "check"})))
+    assert large().seconds("export_result", JOB) > 2 * plain.seconds("export_result", JOB)
+
+
 def test_only_long_jobs_get_more_threads_and_a_gpu_job_has_the_cores_of_its_card():
     assert workload(restoring()).threads("acquire", DATASET) == 1 < large().threads("acquire", DATASET)
     assert large(export_cores=6).threads("export_result", JOB) == 6
