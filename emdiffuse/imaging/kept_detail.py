@@ -10,7 +10,7 @@
   <m, n> - <r, n>, needs no estimate of the noise.
 """
 
-from functools import cache
+from functools import cache, reduce
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -84,7 +84,7 @@ class Detail(NamedTuple):
         shape = tuple(np.minimum(self.power.shape, side))
         sums = np.array([*self, self.power > 0])
         for axis, length in enumerate(shape, 1):  # adding shifted copies is much faster than reducing windows
-            sums = sum(np.moveaxis(sliding_window_view(sums, length, axis), -1, 0))
+            sums = reduce(np.add, np.moveaxis(sliding_window_view(sums, length, axis), -1, 0))
         power, lost, noise, count = sums
         return Detail(*np.where(count > np.prod(shape) / 2, [power, lost, noise], 0))
 
