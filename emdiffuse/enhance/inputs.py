@@ -434,10 +434,9 @@ def _voxel_size(
 
 def _may_align(settings: Enhancement, images: bool) -> bool:
     """Return whether a stack may get aligned, so that its slices may differ in size."""
-    if settings.align is not None:
-        return bool(settings.align)
+    is_wanted = not images if settings.align is None else bool(settings.align)
     may_fill_gaps = not settings.model or read_description(settings.model).fills_gaps
-    return not images and (may_fill_gaps or bool(settings.instrument))
+    return is_wanted and (may_fill_gaps or bool(settings.instrument))
 
 
 def open_input_source(given: Any, settings: Enhancement, images: bool) -> Source:

@@ -142,3 +142,13 @@ def test_named_denoiser_of_a_volume_notices_a_missing_file(keys, tmp_path):
     with pytest.raises(DataError, match="missing"):
         OpenedInput(tmp_path, with_settings(settings, keys))
     assert 3 in OpenedInput(tmp_path, with_settings(settings, keys | {"repair": True})).raw.missing
+
+
+def test_slices_may_differ_in_size_only_if_they_get_aligned(tmp_path):
+    for z, image in enumerate(VALUES):
+        tifffile.imwrite(tmp_path / f"s{z}.tif", image[z % 2 :])
+    settings = with_settings(DENOISING, {"align": True, "voxel_size": (4, 4, 4)})
+    with pytest.raises(DataError, match="same shape"):  # only a volume is aligned
+        OpenedInput(tmp_path, settings)
+    volume = OpenedInput(tmp_path, with_settings(settings, {"instrument": "serial-sections"}))
+    assert volume.raw.shape == VALUES.shape
