@@ -21,6 +21,7 @@ BLOBS = {
     "v0.7.0": "3857ab6e694610cf61b532174972817b93c7c1f6",
     "v0.8.0": "bd71408de07c06118a0920c977aef7c424207abe",
     "v0.9.0": "ce9d9b0d49b693787f9f3b0cfe1cf61815512a5f",
+    "v0.10.0": "c22c4d25c9a6ca45fddbefe2d430af0bbfb76b18",
 }
 """The hash of each archive, by the commit or release that wrote its files."""
 BEFORE_VERSION_1 = "d972d96"
