@@ -77,6 +77,8 @@ READ_AHEAD_SLICES = 16
 """Number of slices that are requested together, since measuring on demand reads whole chunks."""
 GRAIN_RATIO_RANGE = (1.3, 1.7)
 """Range of ratios between the grain of two cells over which they are pooled less and less."""
+MAX_CONTRAST_RATIO = 2.0
+"""Multiple of the usual contrast at a place along z beyond which a cell shows particles or dirt."""
 SMALL_FIELD_SIDES = (192, 512)
 """Range of the side of a slice, in pixels, over which `SMALL_FIELD_FACTOR` falls to 1."""
 SMALL_FIELD_FACTOR = 1.5
@@ -210,10 +212,19 @@ def relative_noise(nearby: NeighbourMeasures, span: float) -> Values:
     similarity = np.interp(np.maximum(ratio, 1 / ratio), GRAIN_RATIO_RANGE, (1, 0))
     weights = similarity * (nearby.tissue >= MIN_TISSUE_FRACTION)
     noise_power = np.nansum(weights * nearby.noise**2, -1)
-    tissue_power = np.nansum(weights * nearby.contrast**2, -1)
+    contrast = _without_outliers(np.where(weights > 0, nearby.contrast, np.nan))
+    tissue_power = np.nansum(weights * contrast**2, -1)
     # Without tissue nearby, there is no contrast to compare with, so a fixed one is assumed.
     resin_noise = nearby.noise[..., centre] / (RESIN_CONTRAST * span)
     return np.where(tissue_power > 0, np.sqrt(noise_power / tissue_power), resin_noise)
+
+
+def _without_outliers(contrast: Values) -> Values:
+    """Replace the contrasts that far exceed the median at their place, as one would outweigh all others."""
+    by_slice = contrast.reshape(*contrast.shape[:-1], 2 * POOLING_RADIUS + 1, -1)
+    middle = np.isfinite(by_slice).sum(-2, keepdims=True) // 2
+    usual = np.take_along_axis(np.sort(by_slice, -2), middle, -2)  # NaN is sorted last
+    return np.where(by_slice > MAX_CONTRAST_RATIO * usual, usual, by_slice).reshape(contrast.shape)
 
 
 def _denoised_weight(plan: Plan, noise: Values) -> Values:

@@ -75,12 +75,35 @@ def test_only_bright_membranes_are_inverted():
     assert [verdicts(CLEAN, darkness=darkness).inverted for darkness in (-1, 1)] == [1, 0]
 
 
+CELL = (1, 10, 2, 2, 0)
+"""The measures of tissue with a relative noise of 0.2."""
+BLANK = (np.nan,) * 5
+
+
+def pooled_noise(cells):
+    """Return the relative noise of the middle one of the cells at one place in seven slices."""
+    return trust.relative_noise(NeighbourMeasures(*np.transpose(cells)), span=100)
+
+
 @pytest.mark.parametrize(("tissue", "grain", "is_pooled"), [(1, 1, True), (1, 3, False), (0, 1, False)])
 def test_noise_is_pooled_only_with_tissue_of_a_similar_grain(tissue, grain, is_pooled):
-    """The cell has a relative noise of 0.2, and the one beside it of 0.6."""
-    columns = [(tissue, 10, 6, 2 * grain, 0), (1, 10, 2, 2, 0), (np.nan,) * 5]
-    pooled = trust.relative_noise(NeighbourMeasures(*np.transpose(columns)), span=100)
+    """The cell has a relative noise of 0.2, and the one before it of 0.6."""
+    pooled = pooled_noise([BLANK, BLANK, (tissue, 10, 6, 2 * grain, 0), CELL, BLANK, BLANK, BLANK])
     assert 0.3 < pooled < 0.6 if is_pooled else pooled == pytest.approx(0.2)
+
+
+@pytest.mark.parametrize(
+    "cells",
+    [
+        [CELL] * 3 + [(1, 150, 2, 2, 0)] + [CELL] * 3,
+        [(1, 150, 2, 2, 0)] * 3 + [CELL] * 4,
+        [(0, 2, 2, 2, 0)] * 3 + [CELL] + [(0, 2, 2, 2, 0)] * 3,
+        [CELL] * 3 + [(1, 40, 8, 8, 0)] + [CELL] * 3,
+    ],
+    ids=["particles", "particles nearby", "tissue between resin", "another gain"],
+)
+def test_noise_is_judged_against_the_contrast_of_the_tissue(cells):
+    assert pooled_noise(cells) == pytest.approx(0.2)
 
 
 def test_part_with_less_grain_than_both_neighbours_has_the_error_of_an_interpolation():
