@@ -143,6 +143,15 @@ def test_store_with_an_addition_is_withdrawn_when_its_specimen_moves():
     assert not list(EXPORTED.rglob("counts.txt"))
 
 
+def test_store_that_has_lost_a_part_is_delivered_again():
+    hand_over(in_group("meier", "ome-zarr"))
+    before = contents(EXPORTED / "meier")
+    chunks = (EXPORTED / "meier/a-m.ome.zarr").rglob("c/**/*")
+    next(path for path in chunks if path.is_file()).unlink()
+    hand_over(in_group("meier", "ome-zarr"))
+    assert contents(EXPORTED / "meier") == before
+
+
 @pytest.mark.parametrize("keeps_our_text", [True, False])
 def test_edited_page_stays_until_it_is_outdated(keeps_our_text):
     hand_over(in_group("meier"))

@@ -107,6 +107,11 @@ def test_slurm_that_checks_these_lists_is_the_only_judge(university):
     assert chooser.complete(JobRequest(gpus=1)).partition == "theirs"
 
 
+def test_job_without_a_gpu_leaves_the_cards_to_others(university):
+    chooser = university(sbatch=refusing("partition=main"), checks="ALL")
+    assert chooser.complete(JobRequest()).partition == "bigmem"
+
+
 @pytest.mark.parametrize(
     ("refused", "choice"),
     [
