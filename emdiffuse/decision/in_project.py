@@ -228,7 +228,8 @@ def _survey_of(volume: Volume, request: ProjectRequest) -> InputSurvey:
     """Return the stored survey of the raw data, or else derive one from the volume's metadata."""
     metadata = volume.facts
     spacing, pixel_size, _ = volume.voxel_size
-    if metadata.survey is not None:
+    # A store keeps its survey if its slices are later declared to be separate images.
+    if metadata.survey is not None and not request.dataset.images:
         return metadata.survey
     if metadata.kind == "images":
         # Data that are stored as separate images may still be consecutive slices of a stack.

@@ -97,7 +97,7 @@ DATASETS: dict[str, tuple[Values, Any]] = {
     "nan": ({**GAPS, "source": "float.tif"}, "mask"),
     "source": (GAPS, "other.tif"),
     "scans": ({**SCANS, "source": "scan_*.tif", "scans": ["a", "b"]}, ["a", "c"]),
-    "images": (SCANS, True),
+    "images": (GAPS, True),  # `SCANS` are stored as images anyway
     "voxel_size.z": (GAPS, 40),
     "voxel_size.y": (GAPS, 10.005),
     "voxel_size.x": (GAPS, 10.005),

@@ -84,6 +84,13 @@ def test_saved_decision_names_the_entries_of_its_models(decide, caplog, spacing,
     assert "emdiffuse-n" not in " ".join(saved.steps)
 
 
+@pytest.mark.parametrize("images", [True, False])
+def test_slices_that_are_later_declared_images_lose_their_neighbours(decide, images):
+    facts = {"kind": "images", "survey": InputSurvey(stack=True, pixel_size=5, has_spacing=True)}
+    saved = decide(5, facts=facts, dataset={"images": images}, model="n")
+    assert ("neighbours" in saved.steps[-1]) != images
+
+
 TRAINED = {"model": "own_v", "denoiser": "own_n", "fallbacks": (("own_n", "n"), ("own_v", "v"))}
 
 
