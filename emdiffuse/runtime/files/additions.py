@@ -86,7 +86,7 @@ def list_nodes(folder: Path) -> list[str]:
             folders.clear()  # this is an array; do not walk through its chunks
         if parent != str(folder) and not _NODE_FILES.isdisjoint(names):
             paths.append(Path(parent).relative_to(folder).as_posix())
-    return sorted(paths)  # a manifest must not depend on the order in which they were written
+    return sorted(paths)  # so that equal stores have equal manifests
 
 
 def find_additions(folder: Path, written: Collection[str]) -> Iterator[Path]:
